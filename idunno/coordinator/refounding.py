@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from idunno.base.ids import Index
 from idunno.coordinator.state_machine import trust
 from idunno.coordinator.state_machine.domain_changes import mark_keys_exposed
-from idunno.coordinator.state_machine.job_retention import drop_input
+from idunno.coordinator.state_machine.job_changes import drop_input
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.domains import KEY_HOLDER
 from idunno.coordinator.state_machine.schema.records import NodeRecord, TokenRecord, UserRecord, deployer_of

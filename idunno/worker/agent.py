@@ -66,6 +66,7 @@ from idunno.worker.core.task_times import TASKS_KEPT, TaskTimes
 from idunno.worker.datasets.inspector import Directors
 from idunno.worker.datasets.run import Runs
 from idunno.worker.demand_sender import DemandSender
+from idunno.worker.gpus.host import GpuHost
 from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.keeper import Keeper
 from idunno.worker.hosting.loads import ROOM_S, ModelLoader
@@ -376,6 +377,7 @@ class Agent:
             restarts=dict(self.loader.restarts),
             has_spare=self._accepts_tasks and self._offer.has_spare(),
             full_models=self._offer.full_models,
+            replicas=[one for host in self._hosts.values() if isinstance(host, GpuHost) for one in host.reports()],
         )
         call = asyncio.create_task(self._call(POLL, request, timeout_s=POLL_S + POLL_MARGIN_S))
         news = asyncio.create_task(self._poll_again.wait())
@@ -471,12 +473,10 @@ class Agent:
             if existing is None:
                 if not self.takes_apps and self._is_app(assignment):
                     continue
-                self._hosts[key] = self.new_host(ModelHost, assignment)
+                self._hosts[key] = self.new_host(GpuHost if assignment.needs.gpus else ModelHost, assignment)
                 self._hosts[key].start()
             else:
-                existing.processes.is_single = assignment.has_one_process
-                if assignment.load:
-                    existing.allow_load(must_test_load=assignment.is_untried)
+                existing.update(assignment)
                 # The scheduler may have missed the report, or assigned the model again.
                 if not (assignment.is_reported and existing.is_serving):
                     self._report(existing)

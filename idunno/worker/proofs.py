@@ -14,6 +14,7 @@ from idunno.base.errors import IdunnoError, ModelFailed
 from idunno.base.ids import NodeId
 from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.fitting import nodes_for
+from idunno.coordinator.state_machine.reservations import may_be_worker
 from idunno.coordinator.state_machine.schema.commands import Assign
 from idunno.coordinator.state_machine.schema.records import (
     NEVER_SERVED,
@@ -123,6 +124,10 @@ class Proofs:
         if (host := self.agent.host(*key)) is not None:
             return await self._prove_hosted(record, host)
         worker = self._worker(key)
+        if record.needs.gpus:  # a trial has no GPUs, so only the scheduler retries it
+            if worker is not None and worker.state == "failed":
+                self._loader.record_failure(key, worker.error)
+            return False
         if worker is None:
             return await self._try(record, was_worker=False)
         if worker.state != "failed":
@@ -198,6 +203,7 @@ class Proofs:
         is_excluded = (
             (record.before == NEVER_SERVED and record.state != "deployed")
             or self._machine.holder_of(record.model) not in (None, self._me)
+            or not may_be_worker(self._machine, *key, self._me)
             or record.is_upstream  # only some nodes may have its key
             or (code.unconfined and runs_code(record.runtime) and not is_admins)
             or (ports_of(record) and not gets_ports)

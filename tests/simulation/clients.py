@@ -117,6 +117,7 @@ class Client:
         self.loop = self.host.loop = new_loop(world.scheduler, self.name, self.host)
         self.rng = random.Random(f"{world.seed} client {number}")
         self.stopping = False
+        self.outages: list[tuple[str, int]] = []  # the versions whose deploy has announced one
         self._working: list[asyncio.Future[None]] = []
         world.know_client(self.host)
         endpoints = tuple(TcpEndpoint(machine.address, PORT, machine.name) for machine in nodes or world.machines)
@@ -274,7 +275,9 @@ class Client:
             )
             info = await self.session.call(DEPLOY, deploy, timeout_s=PUT_S)
             promises.weights[info.version] = weights
-            while info.state == "undeployed" and not self.stopping:
+            if info.causes_outage:
+                self.outages.append((model, info.version))
+            while (info.state == "undeployed" or info.rolling) and not self.stopping:
                 info = await self._changed(info)
         except IdunnoError as error:
             promises.count(f"deploy: {error.code}")
@@ -290,7 +293,7 @@ class Client:
         request = RollbackModel(model, f"{self.rng.getrandbits(128):032x}")
         try:
             info = await self.session.call(ROLLBACK, request, timeout_s=PUT_S)
-            while info.state == "undeployed" and not self.stopping:
+            while (info.state == "undeployed" or info.rolling) and not self.stopping:
                 info = await self._changed(info)
         except IdunnoError as error:
             self.promises.count(f"rollback: {error.code}")

@@ -13,6 +13,7 @@ import random
 from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 import msgspec
@@ -24,6 +25,7 @@ from idunno.features.streams.service.processes import Processes
 from idunno.grep.engine import Search
 from idunno.grep.messages import LineBatch, NodeResult, Order
 from idunno.models.hosted.devices import Gpu
+from idunno.models.hosted.needs import ContainerSupport
 from idunno.node.directory.config import NodeConfig
 from idunno.node.directory.identity import PEERS_FILE, Identity, KnownPeers, Secrets, encode_peers
 from idunno.node.node import Node
@@ -32,6 +34,7 @@ from idunno.worker.core.process_spec import PLAIN_PROCESS, ProcessSpec
 from idunno.worker.hosting.channels import ProcessChannels
 from idunno.worker.hosting.runner import Runner
 from tests.simulation.fakes.disk import DiskView, SimDisk
+from tests.simulation.fakes.engines import Driver, Engine, image_of
 from tests.simulation.fakes.gateway import GatewayChild, SimGateway
 from tests.simulation.fakes.loop import SimLoop, State, new_loop
 from tests.simulation.fakes.models import Cost, ServingRunner, SimRunner
@@ -115,6 +118,8 @@ class Machine:
         self.lake: Lake | None = None
         """None: its node reaches only sdfs:, from the next start."""
         self.gpus: tuple[Gpu, ...] = ()
+        self.driver: Driver | None = None
+        """None: its node runs no containers, from the next start."""
         self.cluster = CLUSTER
         self.generated: list[Generated] = []
         """The streams that its models have started."""
@@ -207,7 +212,14 @@ class Machine:
     def make_node(self, made: Callable[[Machine, Node], None]) -> Node:
         """Called in the process's own loop."""
         node = WatchedNode(self.config, self._platform(), self.seed)
-        node.made, node.supports = lambda node: made(self, node), self.supports
+
+        def on_made(node: Node) -> None:
+            if self.driver is not None:
+                node.introduction.report_containers(ContainerSupport("admins", "amd64"))
+                node.agent.code.image = image_of  # type: ignore[method-assign]
+            made(self, node)
+
+        node.made, node.supports = on_made, self.supports
         self.node = node
         return node
 
@@ -216,6 +228,8 @@ class Machine:
         assert self.loop is not None, f"{self.name} does not run"
         loop, self.loop, self.node = self.loop, None, None
         loop.kill()
+        if self.driver is not None:
+            self.driver.reset()
         self.host.loop = None
         self.host.process_ends(power_lost=power_lost)
         if power_lost:
@@ -293,7 +307,10 @@ class Machine:
         assert self.loop is not None
         # Numbers repeat after a restart, as those of real channels do.
         channel = SimChannel(self.loop, len(self._runners) + 1, rng, self.cost.request_s, self.generated)
-        self._runners.append(ServingRunner(*args, channel=channel, channels=self._channels))
+        make = partial(Engine, driver=self.driver, spec=spec) if spec.cards.gpus else ServingRunner
+        self._runners.append(make(*args, channel=channel, channels=self._channels))
+        if self.driver is not None and (spec.gpu or spec.cards.gpus):
+            self.driver.open(self._runners[-1], spec)
         return self._runners[-1]
 
     async def _spawn_gateway(self, control: Any) -> GatewayChild:

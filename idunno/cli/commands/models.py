@@ -142,6 +142,9 @@ def _model_json(info: ModelInfo) -> dict[str, Any]:
         "require": info.require,
         "device": info.device,
         "one_process": info.one_process,
+        "gpus": info.gpus,
+        "gpu_memory": info.gpu_memory,
+        "replicas": info.replicas,
     }
 
 

@@ -216,7 +216,10 @@ def _devices(found: ModelSignature) -> Iterator[str]:
     if found.device == CPU:
         return
     yield "device: gpu (experimental)"
-    if not found.devices:
+    if found.reserves:
+        yield f"  each replica reserves {found.reserves}"
+        yield from (f"  {one.node}: {one.state} on {', '.join(one.cards)}" for one in found.replicas)
+    elif not found.devices:
         yield f"  no worker reports a GPU for it now: see `idunno explain {found.model}`"
     for worker, use in sorted(found.devices.items()):
         yield f"  {worker}: {described(use)}"

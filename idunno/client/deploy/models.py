@@ -44,6 +44,7 @@ from idunno.scheduler.api.calls import (
     ModelInfo,
     RollbackModel,
     UndeployModel,
+    gpu_outage_in_words,
 )
 from idunno.scheduler.api.canary import CANARY, SET_RULE, CanaryReport, CanaryRule, GetCanary, SetCanaryRule
 from idunno.scheduler.api.setup import RESTART, RESTART_S
@@ -274,10 +275,12 @@ class Models(Base):
         owner = await owner_of(self, model)
         await warn_of_changed_files(self, model, log.warning)
         info = await self._call(ROLLBACK, RollbackModel(model, new_request(), to or 0), deadline)
+        if info.causes_outage:
+            log.warning("%s", gpu_outage_in_words(model))
         async with (
             explaining_files(self, model, info.version),
             reporting_kills(self, model, log.warning, deadline),
-            reporting_setup(self.session, model, info.version, deadline, log.info, log.warning, ()),
+            reporting_setup(self, model, info.version, deadline, log.info, log.warning, (), shows_log=bool(info.gpus)),
         ):
             info = await until_deployed(self, info, deadline, None)
         if owner not in ("", info.owner):

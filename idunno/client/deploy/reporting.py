@@ -37,6 +37,9 @@ async def report_version(
         back = f"`idunno rollback {model}` returns it, and `idunno deploy --keep-owner` leaves it to {former_owner}"
         listener.warn(f"{new_owner_in_words(model, former_owner, info.owner, is_later=rollout.is_trial)}; {back}")
 
+    if info.gpus and info.reason:
+        listener.warn(f"warning: version {info.version} serves, but {info.reason}")
+
     signature = await stored_signature(client, model, info.version, deadline)
     if signature is not None:
         report_signature(plan, signature, listener)

@@ -16,7 +16,15 @@ from idunno.client.serving.signatures import store_reference
 from idunno.client.sources.provenance import fingerprint_with
 from idunno.features.machines import client as machines
 from idunno.features.refusals.client import changed_files
-from idunno.scheduler.api.calls import DEPLOY, DEPLOY_GUARDED, DeployModel, FileVersion, ModelInfo
+from idunno.scheduler.api.calls import (
+    DEPLOY,
+    DEPLOY_GUARDED,
+    DeployModel,
+    FileVersion,
+    ModelInfo,
+    gpu_outage_in_words,
+    gpus_in_words,
+)
 
 
 class Upload(NamedTuple):
@@ -78,6 +86,10 @@ async def submit_version(
         raise
     if text := machines.notice(info, plan.request.needs, plan.needs):
         listener.inform(text)
+    if info.gpus:
+        listener.inform(f"each replica of version {info.version} reserves {gpus_in_words(info)}")
+    if info.causes_outage:
+        listener.warn(gpu_outage_in_words(model))
     return Submitted(info, owner, message)
 
 

@@ -49,7 +49,9 @@ async def await_version(
     model, version, source = plan.request.model, submitted.info.version, plan.source
     gate = Gate(client, model, version, deadline)
     told = source.found.notes
-    async with reporting_setup(client.session, model, version, deadline, listener.inform, listener.warn, told):
+    async with reporting_setup(
+        client, model, version, deadline, listener.inform, listener.warn, told, shows_log=source.found.image is not None
+    ):
         deployed = until_deployed(client, submitted.info, deadline, listener.progress, submitted.message)
         try:
             info = await (gate.during(deployed, source.checks) if source.checks else deployed)
@@ -96,7 +98,7 @@ async def until_deployed(
                 if (await client._call(GET_MODEL, GetModel(info.model))).version >= info.version:  # it is no canary
                     return info
             raise ModelFailed(f"{info.model} version {version} was replaced by version {info.version} meanwhile")
-        if info.state == "deployed":
+        if info.state == "deployed" and not info.rolling:
             await client._spread_news()
             return info
         if info.state == "failed":
@@ -176,7 +178,7 @@ def _why(info: ModelInfo) -> str:
 
 
 def _waits(info: ModelInfo) -> str:
-    if not info.workers and info.reason:
+    if info.reason and (info.rolling or not info.workers):
         return info.reason
     ready = sum(worker.state == "ready" for worker in info.workers)
     missing = [worker.node for worker in info.workers if worker.state != "ready"]

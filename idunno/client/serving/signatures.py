@@ -37,7 +37,16 @@ from idunno.models.signature import (
     takes_raw,
 )
 from idunno.scheduler.api.applications import ByVersion
-from idunno.scheduler.api.calls import GET_MODEL, VERSIONS, ByModel, Deployment, GetModel, ModelInfo
+from idunno.scheduler.api.calls import (
+    GET_MODEL,
+    VERSIONS,
+    ByModel,
+    Deployment,
+    GetModel,
+    ModelInfo,
+    ReplicaInfo,
+    gpus_in_words,
+)
 
 HOW_TO_MERGE: Final = (
     "if each row's output depends on that row alone, `batch = true` in its model.toml lets requests share a call, "
@@ -62,6 +71,8 @@ class ModelSignature(Signature, AsDataclass, frozen=True, kw_only=True, omit_def
     deployments: list[Deployment] = msgspec.field(default_factory=list)  # of all kept versions
     device: str = CPU  # cpu | gpu, as deployed
     devices: dict[str, DeviceUse] = msgspec.field(default_factory=dict)  # the GPUs that were found, by worker
+    reserves: str = ""  # what each replica of a container has of the GPUs
+    replicas: list[ReplicaInfo] = msgspec.field(default_factory=list)
 
 
 class Signatures(Base):
@@ -82,7 +93,7 @@ class Signatures(Base):
             )
         kept = await self._call(VERSIONS, ByModel(model), deadline)
         devices = {}
-        if info.device != CPU:
+        if info.device != CPU and not info.gpus:
             devices = (await self._call(MODEL_DEVICES, AskDevices(info.model, info.version), deadline)).by_worker
         return ModelSignature(
             model=model,
@@ -95,6 +106,8 @@ class Signatures(Base):
             loading=info.loading,
             device=info.device,
             devices=devices,
+            reserves=gpus_in_words(info) if info.gpus else "",
+            replicas=info.replicas,
             **msgspec.structs.asdict(msgspec.structs.replace(found, source=info.source or found.source)),
         )
 

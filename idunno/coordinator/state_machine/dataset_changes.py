@@ -10,7 +10,6 @@ from idunno.base.errors import Conflict, InvalidArgument
 from idunno.base.ids import check_label
 from idunno.base.latency import check_timing
 from idunno.coordinator.state_machine import job_targets
-from idunno.coordinator.state_machine.job_retention import kept_ms_of
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.commands import REPEATED_AS, PlanJob, SubmitJob
@@ -56,7 +55,7 @@ def _submit(machine: MachineState, command: SubmitDataset, caller: Caller) -> Jo
         batch_size=1,
         state="planning",
         submitted_ms=machine.now_ms,
-        kept_ms=kept_ms_of(machine, command.kept_ms),
+        kept_ms=machine.kept_ms_of(command.kept_ms),
         dataset=DatasetRun(command.output, command.spec, machine.roster.cluster, command.schedule),
     )
     return machine.emit_if(machine.ledger.add(record), e.JobChanged(job))

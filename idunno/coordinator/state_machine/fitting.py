@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.machine_state import MachineState
-from idunno.coordinator.state_machine.permissions import present_actor
+from idunno.coordinator.state_machine.permissions import check_gpu, present_actor
 from idunno.coordinator.state_machine.schema.commands import Deploy
 from idunno.coordinator.state_machine.schema.records import (
     NEVER_SERVED,
@@ -18,9 +18,14 @@ from idunno.coordinator.state_machine.schema.records import (
     has_one_process,
 )
 from idunno.coordinator.state_machine.state.roster import Roster
-from idunno.models.hosted.devices import estimate_gpu_memory
-from idunno.models.hosted.needs import ANY_NODE, Needs
+from idunno.models.hosted.cards import RESERVATIONS_SINCE
+from idunno.models.hosted.containers import CONTAINERS_SINCE
+from idunno.models.hosted.devices import CUDA, estimate_gpu_memory
+from idunno.models.hosted.needs import ANY_NODE, NEEDS_SINCE, Needs, Resources, StatedNeeds
 from idunno.wire.calls import Actor, Role
+
+if TYPE_CHECKING:
+    from idunno.coordinator.state_machine.machine import ClusterStateMachine
 
 NAMES_SHOWN: Final = 8
 NO_REPORT: Final = "it has not reported yet whether it runs containers; wait, or see `idunno members`"
@@ -49,6 +54,20 @@ def inherited_needs(serving: ModelRecord | None) -> Needs:
     return ANY_NODE if serving is None or serving.before == NEVER_SERVED else serving.needs
 
 
+def granted_needs(machine: ClusterStateMachine, model: str, stated: StatedNeeds, actor: Actor) -> Needs:
+    """Those of a new version. Raises InvalidArgument, Conflict, PermissionDenied."""
+    needs = stated.checked().resolved(inherited_needs(machine.registry.find(model)))
+    if needs.gpus:
+        machine.roster.require_version(RESERVATIONS_SINCE, "a container on a GPU")
+    if needs.container:
+        machine.roster.require_version(CONTAINERS_SINCE, "a container")
+    if needs:
+        machine.roster.require_version(NEEDS_SINCE, f"requiring {needs}")
+    if needs.gpu:
+        check_gpu((), actor, machine)  # the state machine checks again, with the files
+    return needs
+
+
 def is_admins(roster: Roster, version: Version) -> bool:
     """Whether an admin has deployed or allowed its image. Like its secrets, that outlasts the
     deployer's revocation only if another user owns the version."""
@@ -64,8 +83,8 @@ def is_approved(version: ModelRecord) -> bool:
 
 
 def gpu_bytes(needs: Needs, files: Iterable[ModelFile]) -> int:
-    """The estimate for a version; 0 if it runs on the CPU."""
-    return estimate_gpu_memory(sum(file.size for file in files)) if needs.gpu else 0
+    """The estimate for a version; 0 if it runs on the CPU, or reserves its GPUs."""
+    return estimate_gpu_memory(sum(file.size for file in files)) if needs.gpu and not needs.gpus else 0
 
 
 def nodes_for(roster: Roster, version: Version) -> list[NodeRecord]:
@@ -119,6 +138,8 @@ def why_not_together(roster: Roster, versions: Sequence[ModelRecord], *, now: bo
     nodes = {node.node for node in roster.nodes() if node.presence == "present" or not now}
     for version in confined:
         nodes &= {node.node for node in nodes_for(roster, version)}
+    for version in (one for one in versions if one.needs.gpus):  # no job may move it
+        nodes &= {worker.node for worker in version.workers}
     if nodes or not confined:
         return _why_apart(roster, versions, nodes)
     needs = "; ".join(f"{version.model} requires {version.needs}" for version in confined[:NAMES_SHOWN])
@@ -161,12 +182,24 @@ def _obstacle(roster: Roster, version: Version, away: list[NodeRecord]) -> str:
         return f"none has {_some(unknown)}{others}; set `labels` in a node.toml, and restart that node"
     if needs.gpu and not any(offer.devices for offer in offers):
         return "none offers a GPU; set `gpus` in a node.toml and restart that node, or run `idunno doctor` if it is set"
+    if needs.gpus and any(set(needs.labels) <= set(offer.labels) for offer in offers):
+        return _why_no_cards(needs, [offer for offer in offers if set(needs.labels) <= set(offer.labels)])
     if sizes := [device.memory_bytes for offer in offers if not needs.unmet(offer) for device in offer.devices]:
         return (
             f"it needs about {size // 10**6:,} MB of GPU memory, and the largest device has {max(sizes) // 10**6:,} MB; "
             "use a smaller model or `--device cpu`, or check `gpu_memory` in node.toml"
         )
     return "none has all of that; compare them in `idunno members`"
+
+
+def _why_no_cards(needs: Needs, offers: list[Resources]) -> str:
+    sizes = [card.memory_bytes for offer in offers for card in offer.devices if card.backend == CUDA]
+    if not sizes:
+        return 'none offers an NVIDIA card; set gpus = "cuda" in a node.toml, and restart that node'
+    if max(sizes) < needs.gpu_memory:
+        return f"the largest card has {max(sizes) // 10**6:,} MB; lower `--gpu-memory`, or omit it for a whole card"
+    most = max(len(needs.suitable_cards(offer)) for offer in offers)
+    return f"no machine has more than {most}; lower `--gpus`, since a replica cannot span machines"
 
 
 def _why_no_container(roster: Roster, version: Version, nodes: list[NodeRecord]) -> str:

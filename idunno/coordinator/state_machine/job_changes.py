@@ -9,13 +9,13 @@ from idunno.base.errors import Conflict, InvalidArgument
 from idunno.base.latency import check_timing
 from idunno.coordinator.state_machine import job_targets
 from idunno.coordinator.state_machine.dataset_changes import give_up_split
-from idunno.coordinator.state_machine.job_retention import drop_input, kept_ms_of
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState, stored_blocks
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.names import input_name, job_directory, output_name
 from idunno.coordinator.state_machine.schema.records import JobRecord, Output, held_input
 from idunno.coordinator.state_machine.schema.results import Done, JobResult
+from idunno.coordinator.state_machine.schema.retention_commands import RetainJob, RetainJobs, checked_retention
 from idunno.coordinator.state_machine.state.block_checks import check_blocks, small_block
 from idunno.coordinator.state_machine.state.ledger import FINISHED
 
@@ -29,7 +29,7 @@ def _submit_job(machine: MachineState, command: c.SubmitJob, caller: Caller) -> 
         return JobResult(job, "", changed=False)
     model, pipeline = job_targets.resolve(machine, command.model, is_application=command.application)
     source = machine.namespace.version(command.input_name, command.input_version)
-    kept_ms = kept_ms_of(machine, command.kept_ms)
+    kept_ms = machine.kept_ms_of(command.kept_ms)
     done = machine.ledger.submit(command, caller.actor.name, model, source, machine.now_ms, kept_ms, pipeline)
     machine.references.add(stored_blocks(source), caller.actor.name)
     return machine.emit_if(done, e.JobChanged(command.job))
@@ -145,6 +145,39 @@ def _drop_job(machine: MachineState, name: str) -> JobRecord:
     return job
 
 
+# -- retention -------------------------------------------------------------------------------------
+
+
+def drop_input(machine: MachineState, job: str) -> None:
+    """Release the input of a finished job, unless it is still read, and remove its upload. Files
+    and other jobs with the same blocks have references of their own."""
+    record = machine.ledger.job(job)
+    if record.drops_input and not record.input_dropped:
+        machine.ledger.update(job, input_dropped=True)
+        machine.references.remove(() if record.input_small else record.input_blocks, record.client)
+        machine.remove_files([input_name(job)])
+
+
+def _retain_jobs(machine: MachineState, command: RetainJobs, caller: Caller) -> Done:
+    def retain() -> Done:
+        done = Done(changed=machine.ledger.kept_ms != checked_retention(command.kept_ms))
+        machine.ledger.kept_ms = command.kept_ms
+        return done
+
+    return machine.once(command, "", caller, retain)
+
+
+def _retain_job(machine: MachineState, command: RetainJob, caller: Caller) -> Done:
+    def retain() -> Done:
+        record = machine.ledger.job(command.job)
+        if not record.kept_ms:  # that also selects the form of its tasks (job_tasks.py)
+            raise Conflict(f"job {record.job} is from release 0.1.0, and stays until `idunno forget {record.job}`")
+        machine.ledger.update(record.job, kept_ms=checked_retention(command.kept_ms))
+        return Done(changed=record.kept_ms != command.kept_ms)
+
+    return machine.once(command, command.job, caller, retain)
+
+
 HANDLERS: Final[Handlers] = {
     c.SubmitJob: _submit_job,
     c.SubmitRequest: _submit_request,
@@ -155,4 +188,6 @@ HANDLERS: Final[Handlers] = {
     c.CancelJob: _cancel_job,
     c.ForgetJob: _forget_job,
     c.ExpireJob: _expire_job,
+    RetainJobs: _retain_jobs,
+    RetainJob: _retain_job,
 }

@@ -70,7 +70,7 @@ def _serving(machine: MachineState, model: str) -> ModelRecord:
 
 
 def _workers_max(machine: MachineState, record: ModelRecord) -> int:
-    if has_one_process(record):
+    if has_one_process(record) or record.needs.gpus:
         return 0  # it cannot follow the other models to their workers
     fit = len(fitting.nodes_for(machine.roster, record)) if record.needs else 0
     counts = counts_of(record)

@@ -23,6 +23,7 @@ from idunno.coordinator.state_machine.schema.names import (
 )
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, Block, ModelRecord, VersionRecord
 from idunno.coordinator.state_machine.schema.results import Done
+from idunno.coordinator.state_machine.schema.retention_commands import checked_retention
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.schema.volumes import VolumeRecord, VolumeTable
 from idunno.coordinator.state_machine.state.audit_log import AuditLog
@@ -181,6 +182,10 @@ class MachineState:
         done = do()
         self.recent.add(kind, what, caller.actor.name, caller.request)
         return done
+
+    def kept_ms_of(self, asked_ms: int) -> int:
+        """The retention of a new job. Raises InvalidArgument."""
+        return checked_retention(asked_ms or self.ledger.kept_ms) if self.roster.machine_version >= 5 else 0
 
     def retry_failed(self, model: str) -> None:
         """Set failed versions up again: the cause may have been earlier settings, or a volume."""

@@ -9,7 +9,7 @@ import msgspec
 from idunno.base.errors import Conflict, NotFound, PermissionDenied
 from idunno.base.ids import APPLICATION_PREFIX
 from idunno.base.latency import check_timing
-from idunno.coordinator.state_machine import fitting, hand_over, trust
+from idunno.coordinator.state_machine import fitting, hand_over, reservations, trust
 from idunno.coordinator.state_machine.config_changes import close_links, configure_versions, open_links
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
 from idunno.coordinator.state_machine.ownership import claim, first_owners, owner_of
@@ -55,6 +55,8 @@ def _deploy(machine: MachineState, command: c.Deploy, caller: Caller) -> msgspec
         check_next_version(machine, command)
         command = _marked_if_indirect(machine, command, caller.actor.name)
         command = trust.marked_if_admins(machine, command, caller.actor)
+    if command.reserve is not None and not is_retry:
+        reservations.check_reserve(machine, command.reserve)
     old = machine.registry.versions(command.model)
     if old and machine.shares.co_owners(MODEL, command.model, old[0].owner):
         command = msgspec.structs.replace(command, keep_owner=True)
@@ -90,6 +92,8 @@ def _deploy(machine: MachineState, command: c.Deploy, caller: Caller) -> msgspec
         if claimed_by or machine.configs.of(command.model):
             machine.configs.put(msgspec.structs.replace(machine.configs.record(command.model), claimed_by=""))
             configure_versions(machine, command.model)
+        if command.reserve is not None:
+            reservations.apply_reserve(machine, command.reserve, done.version)
     return done
 
 
@@ -218,6 +222,8 @@ def _update_references(machine: MachineState, model: str, old: list[ModelRecord]
 
 def _assign(machine: MachineState, command: c.Assign, caller: Caller) -> Done:
     machine.roster.node(command.node)
+    if not reservations.may_be_worker(machine, command.model, command.version, command.node):
+        return Done(changed=False)
     if _has_its_only_worker(machine, command):
         return Done(changed=False)
     done = machine.registry.assign(command.model, command.version, command.node, machine.roster.name, machine.now_ms)
@@ -228,7 +234,7 @@ def _assign(machine: MachineState, command: c.Assign, caller: Caller) -> Done:
 def _has_its_only_worker(machine: MachineState, command: c.Assign) -> bool:
     """Workers assign themselves too, so only the log can rule out a second process of an app."""
     record = machine.registry.version(command.model, command.version)
-    if record is None or not has_one_process(record):
+    if record is None or not has_one_process(record) or record.needs.gpus:
         return False
     if machine.holder_of(command.model) not in (None, command.node):
         return True

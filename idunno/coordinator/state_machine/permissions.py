@@ -416,6 +416,7 @@ RULES: Final[dict[type[Any], tuple[Role, Check | None]]] = {
     c.SetLoaded: (Role.USER, _check_model),
     c.Assign: (Role.NODE, None),
     c.Unassign: (Role.NODE, None),
+    c.Reserve: (Role.NODE, None),
     c.ReportWorker: (Role.NODE, None),
     c.CountQueries: (Role.NODE, None),
     c.SetBatchSize: (Role.USER, _check_model),

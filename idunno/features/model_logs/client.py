@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from idunno.base.errors import IdunnoError
+from idunno.base.text import one_line
 from idunno.client.connection.base import Base
 from idunno.features.model_logs.api import MODEL_LOGS, NO_PROCESS, ModelLog, ModelLogQuery
 
@@ -25,6 +26,13 @@ class ModelLogs(Base):
         >>> [line.text for line in (await cluster.model_logs("churn")).lines]
         """
         return await self._call(MODEL_LOGS, ModelLogQuery(model, dict(after or {}), oldest_first))
+
+
+async def newest_line(client: Base, model: str, version: int, node: str) -> str:
+    """The last that the version has printed on this node, or "". Raises IdunnoError."""
+    lines = (await client._call(MODEL_LOGS, ModelLogQuery(model))).lines
+    own = (line for line in reversed(lines) if (line.version, line.node) == (version, node))
+    return next((one_line(line.text, characters_max=200) for line in own if line.process != NO_PROCESS), "")
 
 
 async def last_output(client: Base, model: str, version: int) -> str:

@@ -12,6 +12,8 @@ RESERVATIONS_SINCE: Final = 10
 """The state machine version that records them."""
 CARDS_MAX: Final = 64
 """For one replica; the largest machines have 16."""
+WHOLE: Final = 1 << 60
+"""In place of the bytes of a whole card: more than any has, whatever size its node reports."""
 
 
 class Slot(msgspec.Struct, frozen=True):
@@ -19,6 +21,7 @@ class Slot(msgspec.Struct, frozen=True):
 
     number: int  # unique among the replicas of its deployment
     cards: tuple[str, ...]  # as in Device.id
+    may_restart: bool = False  # it is its turn to stop, and start with new settings
 
 
 class Cards(NamedTuple):

@@ -26,6 +26,7 @@ from idunno.models.hosted.stopping import WORK_S, stop_timeout_s
 from idunno.models.results import column_labels
 from idunno.models.signature import Signature, rules_of, with_timeouts
 from idunno.models.timeouts import TimeoutSettings
+from idunno.scheduler.state import gpu_room
 from idunno.scheduler.state.unconfined import is_trusted
 from idunno.scheduler.state.views import is_loading
 from idunno.sdfs.client.file_client import FileClient
@@ -70,6 +71,9 @@ class GatewayRoutes:
         registry, before = self._machine.registry, self._versions.pop(model, {})
         serving = registry.find(model)
         numbers = [] if serving is None else [serving.version, *self._machine.pinned_versions(model)]
+        retiring = None if serving is None else gpu_room.retiring_share(self._machine, serving)
+        if retiring is not None:
+            numbers.append(retiring[0])
         versions: dict[int, _VersionState] = {}
         for number in dict.fromkeys(numbers):
             if (record := registry.version(model, number)) is not None:
@@ -85,7 +89,7 @@ class GatewayRoutes:
         self._versions[model] = versions
         first, *others = map(self._build_route, versions.values())
         found = registry.rollout(model)
-        rollout = (found.version, found.percent) if found is not None else None
+        rollout = (found.version, found.percent) if found is not None else retiring
         record = versions[first.version].record
         # A model that was given to a user must not thereby get that user's requests.
         owner = deployer_of(record) if self._machine.shares.of(MODEL, model).owners else record.owner
@@ -157,6 +161,8 @@ class GatewayRoutes:
         machine = self._machine
         if record.state == "failed":
             return ""
+        if why := gpu_room.why_no_replica(machine, record):
+            return why
         if record.configured.has_volume and (node := machine.holder_of(record.model)):
             holder = machine.roster.find(node)
             is_stopped = holder is not None and holder.presence == "stopped"

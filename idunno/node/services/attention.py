@@ -15,10 +15,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from idunno.base.text import sentence, some_of
 from idunno.coordinator.api import NO_QUORUM, Attention, Member, StatusResponse
+from idunno.coordinator.state_machine import fitting
+from idunno.coordinator.state_machine.machine_state import MachineState
 from idunno.coordinator.state_machine.schema.records import ModelRecord, counts_of
 from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.streams.api import StreamInfo
 from idunno.scheduler.api.canary import CanaryReport
+from idunno.scheduler.core.placement.replicas import live_replicas
+from idunno.scheduler.state import gpu_room
 
 if TYPE_CHECKING:
     from idunno.node.services.status_report import StatusInputs
@@ -120,12 +124,28 @@ def lacking_workers(models: Iterable[ModelRecord], reported: Sequence[Attention]
     that is away counts."""
     explained = {entry.model for entry in reported if entry.kind == "model-setup"}
     for record in models:
-        if counts_of(record).minimum > 1 and record.state == "deployed" and not record.unloaded_by:
+        if (
+            counts_of(record).minimum > 1
+            and record.state == "deployed"
+            and not (record.unloaded_by or record.needs.gpus)
+        ):
             name, count = record.model, sum(worker.state != "failed" for worker in record.workers)
             if count < counts_of(record).minimum and name not in explained:
                 title = f"{name} has {count} of at least {counts_of(record).minimum} workers"
                 why = "No other machine can take it. Add one, or lower its --min-workers."
                 yield Attention("soon", title, why, f"idunno explain {name}", model=name, kind="model-workers")
+
+
+def lacking_gpus(machine: MachineState) -> Iterator[Attention]:
+    """The deployments with a replica that no free GPU can take."""
+    for name, replicas in sorted(machine.registry.all_replicas().items()):
+        record = machine.registry.get(name)
+        if fitting.why_none(machine.roster, record):  # it counts as unready
+            continue
+        if why := gpu_room.why_short(machine, record):
+            level = "soon" if live_replicas(replicas, record.version, machine.roster.present_nodes()) else "now"
+            title = f"No GPU is free for {name}"
+            yield Attention(level, title, sentence(why), "idunno members", model=name, kind="model-workers")
 
 
 def refused_clone(node: str, address: str) -> Attention:

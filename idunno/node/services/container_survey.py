@@ -12,10 +12,13 @@ from idunno.coordinator.state_machine import fitting
 from idunno.features.doctor.api import CHECK_CONTAINERS, CheckContainers, Finding, Findings
 from idunno.features.doctor.core.containers import of_containers
 from idunno.models.hosted.containers import CONTAINERS_SINCE, own_architecture
-from idunno.models.hosted.needs import Needs, StatedNeeds
+from idunno.models.hosted.needs import Needs
 from idunno.node.services.container_support import EXAMINE_CONTAINERS, TRY_CONTAINERS
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.containers import CONTAINER_WORKERS, TRIALS_S, AskWorkers, ContainerWorkers
+from idunno.scheduler.core.placement.free_cards import present_nodes_for
+from idunno.scheduler.core.placement.replica_goals import checked_replicas, next_goal
+from idunno.scheduler.state import gpu_room
 from idunno.wire.calls import Actor, Call, Empty, left_s
 
 
@@ -31,17 +34,16 @@ class ContainerSurvey:
         model, stated = check_label("model", call.request.model), call.request.needs
         machine = await self._node.cluster.read(left_s(call))
         machine.roster.require_version(CONTAINERS_SINCE, "a container")
-        needs = StatedNeeds.of(stated.require, stated.device, stated.container)
-        needs_now = needs.resolved(fitting.inherited_needs(machine.registry.find(model)))
-        # For a node that does not respond, its last report counts.
-        present = machine.roster.present_nodes()
-        await self._node.call_all(present, TRY_CONTAINERS, Empty(), timeout_s=min(TRIALS_S, left_s(call) / 2))
-        await self._node.cluster.read(left_s(call))
-        return self._workers(model, needs_now, call.actor)
+        needs = fitting.granted_needs(machine, model, stated, call.actor)
+        if call.request.wait_s:  # for a node that does not respond, its last report counts
+            present = machine.roster.present_nodes()
+            await self._node.call_all(present, TRY_CONTAINERS, Empty(), timeout_s=min(TRIALS_S, left_s(call) / 2))
+            await self._node.cluster.read(left_s(call))
+        return self._workers(call.request, needs, call.actor)
 
-    def _workers(self, model: str, needs: Needs, actor: Actor) -> ContainerWorkers:
+    def _workers(self, request: AskWorkers, needs: Needs, actor: Actor) -> ContainerWorkers:
         """Raises Conflict."""
-        roster = self._node.machine.roster
+        model, roster = request.model, self._node.machine.roster
         reports = (roster.resources(node.node).containers for node in roster.nodes())
         in_use = Counter(report.architecture for report in reports if report is not None)
         architectures = [name for name, _ in in_use.most_common()] or [own_architecture()]
@@ -49,13 +51,25 @@ class ContainerSurvey:
             fitting.planned(self._node.machine, model, replace(needs, container=name), actor) for name in architectures
         ]
         counts: dict[str, int] = {}
+        refusal = Conflict(f"{model} is not deployed, because {fitting.why_none(roster, planned[0])}")
         for version in planned:
-            present = [node for node in fitting.nodes_for(roster, version) if node.presence == "present"]
-            if present:
-                counts[version.needs.container] = len(present)
+            if present := present_nodes_for(self._node.machine, version):
+                try:
+                    self._check_gpu_room(request, version)
+                    counts[version.needs.container] = len(present)
+                except Conflict as error:
+                    refusal = error
         if not counts:
-            raise Conflict(f"{model} is not deployed, because {fitting.why_none(roster, planned[0])}")
+            raise refusal
         return ContainerWorkers(counts)
+
+    def _check_gpu_room(self, request: AskWorkers, version: fitting.Planned) -> None:
+        """Raises Conflict."""
+        machine, model = self._node.machine, request.model
+        if version.needs.gpus:
+            wanted = checked_replicas(request.counts.before(machine.configs.of(model).counts))
+            goal = next_goal(machine, version, wanted, is_trial=request.is_trial)
+            gpu_room.first_replicas(machine, model, goal, f"{model} is not deployed")
 
     async def _on_check(self, call: Call[CheckContainers]) -> Findings:
         names = {member.node: member.name for member in self._node.members() if member.state == "active"}

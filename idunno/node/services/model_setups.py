@@ -6,6 +6,7 @@ from typing import Final
 
 from idunno.base.errors import Conflict, IdunnoError, ModelFailed, PermissionDenied
 from idunno.coordinator.state_machine.permissions import owns
+from idunno.coordinator.state_machine.reservations import may_be_worker
 from idunno.coordinator.state_machine.schema.records import awaits_example
 from idunno.features.audit.service import record_change
 from idunno.node.system.context import NodeContext
@@ -35,7 +36,8 @@ class ModelSetups:
             step, *notices = self._proofs.agent.progress(model, version).split("\n")
             return Setup({self._node.name: step} if step else {}, notices)
         record = self._node.machine.registry.version(model, version)
-        nodes = [worker.node for worker in record.workers if worker.state == "assigned"] if record else []
+        workers = record.workers if record else ()
+        nodes = [worker.node for worker in workers if worker.state == "assigned" or (record and record.needs.gpus)]
         request = AskSetup(model, version, own=True)
         # The state of the model reports a lost worker.
         setups, _ = await self._node.call_all(nodes[:ASKED_MAX], SETUP, request, timeout_s=ASK_S)
@@ -49,7 +51,12 @@ class ModelSetups:
         if not owns(machine, call.actor, model):
             raise PermissionDenied(f"only the owners of {model} and admins may restart it: ask {serving.owner}")
         versions = [one for one in machine.requested_versions(model) if not awaits_example(one)]
-        steps = [(one.version, worker) for one in versions for worker in one.workers if worker.node in present]
+        steps = [
+            (one.version, worker)
+            for one in versions
+            for worker in one.workers
+            if worker.node in present and may_be_worker(machine, model, one.version, worker.node)
+        ]
         if not steps:
             raise Conflict(f"{model} has no worker that could restart it: see `idunno explain {model}`")
         await record_change(self._node.cluster, call, "model.restart", model, owner=serving.owner)

@@ -41,7 +41,7 @@ from idunno.features.volumes.core.problems import volume_problems
 from idunno.membership.detector import Membership
 from idunno.node.compat import NodeReleases
 from idunno.node.members.known_members import MemberDirectory
-from idunno.node.services.attention import BrokenApplication, UnreadyModel, lacking_workers, refused_clone
+from idunno.node.services.attention import BrokenApplication, UnreadyModel, lacking_gpus, lacking_workers, refused_clone
 from idunno.node.services.dataset_warnings import dataset_warnings
 from idunno.node.services.status_report import (
     BLOCKS_SHOWN_MAX,
@@ -292,7 +292,7 @@ class StatusService:
             rolled_back=rolled_back(machine.registry),
             streams=streams,
             http_warnings=self._http_warnings(),
-            reported=[*reported, *lacking_workers(machine.registry.models(), reported)],
+            reported=[*reported, *lacking_workers(machine.registry.models(), reported), *lacking_gpus(machine)],
             awaited=list(self._health.awaited()),
             uncalled=self._health.uncalled(),
             broken=list(broken_applications(machine)),

@@ -11,7 +11,7 @@ from idunno.coordinator.api import Attention
 from idunno.jobs.datasets.spec import DatasetInfo
 from idunno.jobs.pipeline import Pipeline
 from idunno.models.hosted.access import NO_ACCESS, Access
-from idunno.models.hosted.needs import CPU, StatedNeeds
+from idunno.models.hosted.needs import CPU, GPU, Needs, StatedNeeds
 from idunno.scheduler.api.canary import CanaryRule
 from idunno.scheduler.api.replay import Replay
 from idunno.wire.calls import Empty, Method, Role
@@ -80,6 +80,15 @@ class ModelWorker(msgspec.Struct, AsDataclass, frozen=True):
     loaded: bool = False  # a ready worker that has not loaded the model does so for its next task
 
 
+class ReplicaInfo(msgspec.Struct, AsDataclass, frozen=True):
+    """One container of a version on its reserved GPUs."""
+
+    node: str  # name
+    cards: list[str]  # as in Device.id
+    state: str  # loading | ready | failed | away
+    error: str = ""
+
+
 class ModelInfo(msgspec.Struct, AsDataclass, frozen=True):
     model: str
     version: int
@@ -100,10 +109,28 @@ class ModelInfo(msgspec.Struct, AsDataclass, frozen=True):
     require: list[str] = []  # the labels that its nodes must have
     device: str = CPU  # cpu | gpu
     one_process: bool = False  # it is a web app without replicas
+    # Only a container on GPUs has these.
+    gpus: int = 0  # the cards of each replica
+    gpu_memory: int = 0  # the bytes that it reserves of each; 0: all
+    replicas: list[ReplicaInfo] = []
+    rolling: bool = False  # it serves, and replicas are still starting or being replaced
+    causes_outage: bool = False  # it has stopped the only replica of the serving version
 
 
 def outage_in_words(seconds: float) -> str:
     return f"the only worker had no room for both versions, so the model was unavailable for {seconds:.1f} s"
+
+
+def gpu_outage_in_words(model: str) -> str:
+    return (
+        f"warning: an outage of {model}: no GPU is free, so its only replica stops, and requests get 503 until the "
+        "next version has loaded. If that fails, the serving version starts again"
+    )
+
+
+def gpus_in_words(info: ModelInfo) -> str:
+    """What each replica of a container reserves."""
+    return Needs(device=GPU, gpus=info.gpus, gpu_memory=info.gpu_memory).gpu_text
 
 
 class GetModel(msgspec.Struct, frozen=True):

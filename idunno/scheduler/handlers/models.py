@@ -25,7 +25,6 @@ from idunno.base.times import iso_time
 from idunno.coordinator.ports import is_forwarded
 from idunno.coordinator.state_machine import fitting, trust
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.coordinator.state_machine.permissions import check_gpu
 from idunno.coordinator.state_machine.schema.commands import (
     SINCE,
     Deploy,
@@ -40,10 +39,8 @@ from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.models.fetched.record import INDEX_PATH
 from idunno.models.hosted.access import NO_ACCESS
 from idunno.models.hosted.config import CONFIG_SINCE, ModelConfig
-from idunno.models.hosted.containers import CONTAINERS_SINCE
 from idunno.models.hosted.devices import why_not_on_gpu
-from idunno.models.hosted.needs import NEEDS_SINCE, Needs, StatedNeeds
-from idunno.models.hosted.replication import REPLICATION_SINCE
+from idunno.models.hosted.replication import REPLICATION_SINCE, WorkerCounts
 from idunno.models.hosted.volumes import VOLUMES_SINCE
 from idunno.models.hosted.web import WEB
 from idunno.scheduler.api.calls import (
@@ -76,7 +73,9 @@ from idunno.scheduler.api.canary import encode_rule
 from idunno.scheduler.core.common.paging import page
 from idunno.scheduler.core.dispatch.task_size import QUERIES_MAX
 from idunno.scheduler.core.placement import holders
+from idunno.scheduler.core.placement.replica_goals import checked_replicas, next_goal
 from idunno.scheduler.handlers.base import Handlers
+from idunno.scheduler.state import gpu_room
 from idunno.scheduler.state.kinds import check_kind
 from idunno.scheduler.state.views import awaited_info, model_info, versions_that_can_serve
 from idunno.wire.calls import HEADER_BYTES_MAX, Actor, Call, Empty, Registrar, Role, left_s
@@ -87,8 +86,22 @@ WORKERS_MAX: Final = 10_000
 INTRODUCTION_S: Final = 1.5
 """How long a deploy waits for a node that fits: one that has just started reports its labels
 within that time."""
-LATER_FIELDS: Final = ("loading", "replay", "source", "require", "device", "one_process")
+LATER_FIELDS: Final = (
+    "loading",
+    "replay",
+    "source",
+    "require",
+    "device",
+    "one_process",
+    "gpus",
+    "gpu_memory",
+    "replicas",
+    "causes_outage",
+    "rolling",
+)
 """Of ModelInfo. Clients of earlier releases do not send them back."""
+RESERVE_ATTEMPTS: Final = 5
+"""A deploy is planned again if replicas on GPUs have changed before it reached the log."""
 MODELS_MAX: Final = 5_000
 """The limit for deployed models: a worker receives the names of all its models in one response,
 about 105 bytes each."""
@@ -151,7 +164,8 @@ class ModelCalls(Handlers):
         files = tuple(_file(machine, f.path, f.name, f.version) for f in request.files)
         _check_limits(machine, request.model, files)
         _check_keeps_fetched(machine, request)
-        needs = self._granted_needs(request.model, request.needs, actor)
+        request.needs.check_reservable()
+        needs = fitting.granted_needs(machine, request.model, request.needs, actor)
         if request.access and request.is_unattended:
             raise PermissionDenied(
                 f"a watched folder cannot give {request.model} secrets or ports: run `idunno deploy`"
@@ -161,7 +175,7 @@ class ModelCalls(Handlers):
                 f"a watched folder cannot give {request.model} a GPU: let an admin run `idunno deploy`, "
                 'or set device = "cpu" in its model.toml'
             )
-        if needs.gpu and (why := why_not_on_gpu(request.runtime)):
+        if needs.gpu and not needs.container and (why := why_not_on_gpu(request.runtime)):
             raise InvalidArgument(why)
         command = Deploy(
             model=request.model,
@@ -191,36 +205,51 @@ class ModelCalls(Handlers):
         if config.allow_images:
             is_indirect = trust.is_indirect(machine, command, actor.name)
             placed = msgspec.structs.replace(placed, by_admin=not is_indirect, is_indirect=is_indirect)
-        if not machine.registry.earlier_result(request.model, request.request):
+        if is_new := not machine.registry.earlier_result(request.model, request.request):
             await self._check_fit(request.model, f"{request.model} is not deployed", placed, timeout_s)
+            if why := gpu_room.why_all_reserved(machine, placed):
+                raise Conflict(f"{request.model} is not deployed, because {why}")
         command = msgspec.structs.replace(command, assign=self._first_workers(placed, actor.name))
         if machine.roster.machine_version >= 7:
             command = msgspec.structs.replace(
                 command, source=request.source, fingerprint=request.fingerprint, followed=request.followed
             )
-        done, _ = await self._cluster.propose(command, actor=actor, request=request.request, timeout_s=timeout_s)
-        return awaited_info(machine, request.model, done.version)
+        if needs.gpus and is_new:
+            version = await self._deploy_on_gpus(command, placed, actor, request.request, timeout_s)
+        else:
+            done, _ = await self._cluster.propose(command, actor=actor, request=request.request, timeout_s=timeout_s)
+            version = done.version
+        return awaited_info(machine, request.model, version)
+
+    async def _deploy_on_gpus(
+        self, command: Deploy, placed: Deploy, actor: Actor, request: str, timeout_s: float
+    ) -> int:
+        """Propose the deploy with its first replicas, and return its version. Raises Conflict."""
+        machine, model, attempts_left = self._cluster.machine, command.model, RESERVE_ATTEMPTS
+        counts = WorkerCounts(placed.workers_wanted, placed.workers_min, placed.workers_max)
+        while True:
+            leading, before = self._require_leader(), machine.registry.all_replicas()
+            able, wanted = leading.holders.able(placed, actor.name), checked_replicas(counts)
+            goal = next_goal(machine, placed, wanted, is_trial=command.trial is not None, able=able)
+            reserve = gpu_room.first_replicas(
+                machine, model, goal, f"{model} is not deployed", leading.holders.replicas.able
+            )
+            try:
+                with_replicas = msgspec.structs.replace(command, reserve=reserve)
+                done, _ = await self._cluster.propose(with_replicas, actor=actor, request=request, timeout_s=timeout_s)
+                return int(done.version)
+            except Conflict:
+                attempts_left -= 1
+                if not attempts_left or machine.registry.all_replicas() == before:
+                    raise
 
     async def check_needs(self, call: Call[CheckNeeds]) -> Empty:
         await self._cluster.read(left_s(call))
         model = check_label("model", call.request.model)
-        needs = self._granted_needs(model, call.request.needs, call.actor)
+        needs = fitting.granted_needs(self._cluster.machine, model, call.request.needs, call.actor)
         planned = fitting.planned(self._cluster.machine, model, needs, call.actor)
         await self._check_fit(model, f"{model} is not deployed", planned, left_s(call))
         return Empty()
-
-    def _granted_needs(self, model: str, stated: StatedNeeds, actor: Actor) -> Needs:
-        """Those of a new version. Raises InvalidArgument, Conflict, PermissionDenied."""
-        machine = self._cluster.machine
-        inherited = fitting.inherited_needs(machine.registry.find(model))
-        needs = StatedNeeds.of(stated.require, stated.device, stated.container).resolved(inherited)
-        if needs.container:
-            machine.roster.require_version(CONTAINERS_SINCE, "a container")
-        if needs:
-            machine.roster.require_version(NEEDS_SINCE, f"requiring {needs}")
-        if needs.gpu:
-            check_gpu((), actor, machine)  # the state machine checks again, with the files
-        return needs
 
     async def _check_fit(self, model: str, refusal: str, version: fitting.Version, timeout_s: float) -> None:
         """Raises Conflict if no present node fits."""
@@ -231,10 +260,17 @@ class ModelCalls(Handlers):
         while why := fitting.why_none(self._cluster.machine.roster, version):
             if not await self._waiters.wait("roster", end_s - clock()):
                 raise Conflict(f"{refusal}, because {why}")
+        if isinstance(version, ModelRecord):
+            gpu_room.check_return(self._cluster.machine, version, refusal)
 
     def _first_workers(self, version: ModelRecord | Deploy, deployer: str) -> tuple[NodeId, ...]:
         """Raises NotLeader."""
         leading = self._require_leader()
+        if version.needs.gpus:  # only a replica brings a worker
+            replicas = self._cluster.machine.registry.replicas(version.model)
+            return tuple(
+                one.node for one in replicas if isinstance(version, ModelRecord) and one.version == version.version
+            )
         paused = leading.holders.paused_for(version.model)
         nodes = [node for node in leading.holders.candidates(version, deployer) if node not in paused]
         wanted = holders.workers_of(version, len(nodes))

@@ -46,6 +46,7 @@ from idunno.scheduler.core.common.messages import (
 from idunno.scheduler.core.dispatch.queues import PLAN
 from idunno.scheduler.core.dispatch.task_size import QUERIES_MAX, least_queries, spread, task_queries
 from idunno.scheduler.leader.leader import SchedulerLeader
+from idunno.scheduler.state import gpu_room
 from idunno.scheduler.state.printed_lines import without_lines
 from idunno.wire.calls import Call, Empty, Registrar, Role, left_s
 
@@ -201,7 +202,7 @@ class WorkerCalls:
             return Empty()
         is_alone = len(self._cluster.machine.roster.nodes()) == 1
         is_final = (
-            request.is_final or (request.recurs and is_alone)
+            request.is_final or (request.recurs and is_alone) or self._was_last_chance(request)
         ) and self._cluster.machine.roster.machine_version >= 5
         outage_ms = self._outage_ms(request)
         command = ReportWorker(request.model, request.version, request.node, request.error, outage_ms, is_final)
@@ -213,6 +214,14 @@ class WorkerCalls:
     async def demand(self, call: Call[Demands]) -> Empty:
         self._leader_for(call, call.request.node).report_demand(call.request)
         return Empty()
+
+    def _was_last_chance(self, report: WorkerReport) -> bool:
+        """A load on GPUs may take minutes, so a deploy does not repeat it on the same node."""
+        machine = self._cluster.machine
+        record = machine.registry.version(report.model, report.version)
+        if record is None or not (report.error and record.needs.gpus):
+            return False
+        return not gpu_room.has_other_chance(machine, record, report.node)
 
     def _outage_ms(self, report: WorkerReport) -> int:
         """For how long the serving version was unavailable."""

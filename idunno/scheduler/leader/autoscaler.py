@@ -25,6 +25,8 @@ INTERVAL_MS: Final = 1_000
 
 def _minimum(record: ModelRecord) -> int:
     """The workers that keep it loaded. An app's only process may hold state, or work by itself."""
+    if record.needs.gpus:
+        return sum(worker.state == "ready" for worker in record.workers)
     return 1 if has_one_process(record) else counts_of(record).minimum
 
 
@@ -120,7 +122,7 @@ class Autoscaler:
             yielded_ms=self._gave_way_ms.get(key, {}),
             move_targets=targets.intersection(self._holders.candidates(record, deployer_of(record))) - tried,
             is_confined=bool(record.needs),
-            has_one_process=has_one_process(record),
+            has_one_process=has_one_process(record) or bool(record.needs.gpus),
         )
 
     def _apply(self, change: Change, now_ms: int) -> None:

@@ -20,7 +20,7 @@ from idunno.base.tasks import until_beat_s
 from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.schema.commands import FailAttempt
-from idunno.coordinator.state_machine.schema.records import JobRecord, may_work
+from idunno.coordinator.state_machine.schema.records import JobRecord, Replica, may_work
 from idunno.coordinator.state_machine.state.attempts import are_used_up
 from idunno.coordinator.state_machine.state.ledger import FINISHED
 from idunno.membership.core.events import Changed, MemberView
@@ -81,7 +81,7 @@ class SchedulerLeader:
         # What the next turn of the loop must check. `_check` does it once for all changes of this
         # turn.
         self._presence_due = self._changes_due = True
-        self.assigned = Assigned(cluster.machine.registry.all_versions(), self._rank)
+        self.assigned = Assigned(cluster.machine.registry.all_versions(), self._rank, self._replicas_of)
         self.proposals = Proposals(cluster, me, self.decisions, timeout_s=config.propose_s)
         self.holders = ModelHolders(
             cluster,
@@ -271,6 +271,7 @@ class SchedulerLeader:
         self.holders.mismatched[request.node] = request.mismatched
         self.holders.restarts[request.node] = request.restarts
         self.holders.record_network(request.node, request.network_for, has_relay=request.has_relay)
+        self.holders.record_replicas(request.node, request.replicas)
         if self.holders.unconfined.record(request.node, request.unconfined):
             self.holders.check_all()
         # The poll is open before the core is called, because the core's outputs may respond to this
@@ -296,7 +297,10 @@ class SchedulerLeader:
         return 0 if record is None else fitting.gpu_bytes(record.needs, record.files)
 
     def _gpu_sizes(self, node: NodeId) -> list[int]:
-        return [device.memory_bytes for device in self._cluster.machine.roster.resources(node).devices]
+        return self.holders.replicas.unreserved_bytes(node)
+
+    def _replicas_of(self, model: str) -> tuple[Replica, ...]:
+        return self._cluster.machine.registry.replicas(model)
 
     def _name(self, node: NodeId) -> str:
         return self._cluster.machine.roster.name(node)
@@ -340,6 +344,7 @@ class SchedulerLeader:
         return (workers & present) - gone
 
     def _on_worker_lost(self, node: NodeId, why: str) -> None:
+        self.holders.replicas.forget_reports(node)
         self._execute(self.dispatch.lost(node, why))
         self._execute(self.dispatch.stop_awaiting(node, self._now()))
 

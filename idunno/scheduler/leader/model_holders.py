@@ -7,7 +7,7 @@
 #         models and a hundred nodes.
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from typing import Final
@@ -26,6 +26,7 @@ from idunno.coordinator.state_machine.schema.records import (
 )
 from idunno.models.hosted.network import NetworkFor, NetworkSupport
 from idunno.scheduler.core.common.config import SchedulerConfig
+from idunno.scheduler.core.common.messages import ReplicaReport
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.placement import holders
 from idunno.scheduler.core.placement.assignments import Assigned
@@ -33,6 +34,7 @@ from idunno.scheduler.core.placement.companions import Companions, Holding
 from idunno.scheduler.core.placement.failed_setups import FailedSetups
 from idunno.scheduler.core.placement.placement import Move
 from idunno.scheduler.leader.proposals import Proposals
+from idunno.scheduler.leader.replica_keeper import ReplicaKeeper
 from idunno.scheduler.state.unconfined import Unconfined, is_trusted
 
 MODELS_PER_TURN: Final = 20
@@ -68,6 +70,7 @@ class ModelHolders:
         self.due: dict[str, None] = {}  # the models to check now
         self.later: set[str] = set()  # the models to check at the next tick
         self._companions = Companions()
+        self.replicas = ReplicaKeeper(cluster, lambda record: self.able(record, deployer_of(record)))
         for job in cluster.machine.ledger.unfinished():
             self.job_opened(job)
         for record in cluster.machine.registry.models():
@@ -80,7 +83,12 @@ class ModelHolders:
         self._moves_from = {
             key: node for key, node in self._moves_from.items() if key[0] != model or (key[1], node) in held
         }
-        self.due.update(dict.fromkeys((model, *self._companions.partners(model))))
+        self.due.update(dict.fromkeys((*self.replicas.model_changed(model), model, *self._companions.partners(model))))
+
+    def record_replicas(self, node: NodeId, reports: Sequence[ReplicaReport]) -> None:
+        if models := self.replicas.record_reports(node, reports):
+            self.due.update(dict.fromkeys(models))
+            self._schedule()
 
     def job_opened(self, job: JobRecord) -> None:
         if job.application is not None:
@@ -153,6 +161,10 @@ class ModelHolders:
             del self.due[model]
             if model in busy:
                 continue  # decide again when the proposal that is in flight has ended
+            if (change := self.replicas.change(model)) is not None:
+                written = partial(self._on_written, model)
+                self._proposals.begin(("deploy", model), self._proposals.write_replicas(change), written)
+                continue
             for record in machine.registry.versions(model):
                 for command in self._changes(record, present, load):
                     self._propose(command)
@@ -167,6 +179,8 @@ class ModelHolders:
         """What to change now about the workers that hold this version."""
         if record.denied:
             return []
+        if record.needs.gpus:
+            return self.replicas.worker_changes(record, self._may_retry.pop((record.model, record.version), set()))
         if record.needs and (unfit := holders.drop_unfit(record, self._fit(record))):
             return unfit
         model, version = record.model, record.version
@@ -198,7 +212,7 @@ class ModelHolders:
         fit = sorted(self._fit(record).intersection(roster.present_nodes()))
         able = set(self.unconfined.candidates(fit, roster, deployer, record.runtime)) - self._dispatch.paused
         workers = {worker.node for worker in record.workers} - failed
-        if has_one_process(record):
+        if has_one_process(record) or record.needs.gpus:
             able &= workers
         return Holding(workers, failed, able, set(self.candidates(record, deployer)))
 
@@ -213,6 +227,8 @@ class ModelHolders:
         tried, so that the deployer sees their reasons."""
         roster = self._cluster.machine.roster
         fit = fitting.nodes_for(roster, version)
+        if need := fitting.gpu_bytes(version.needs, version.files):
+            fit = [node for node in fit if max(self.replicas.unreserved_bytes(node.node)) >= need]
         if not self._has_ports(version):
             return fit
         is_container, is_admin = bool(version.needs.container), is_trusted(roster, deployer)

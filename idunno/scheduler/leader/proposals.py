@@ -13,7 +13,7 @@ from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
 from idunno.base.tasks import abandon
 from idunno.coordinator.ports import Cluster
-from idunno.coordinator.state_machine.schema.commands import Assign, Command, SetPresence, Unassign
+from idunno.coordinator.state_machine.schema.commands import Assign, Command, Reserve, SetPresence, Unassign
 from idunno.scheduler.core.common.decisions import Decisions
 from idunno.wire.calls import Actor, Role
 
@@ -72,6 +72,12 @@ class Proposals:
         why = f"{what}{state} {self._cluster.machine.roster.name(command.node)}: {command.reason}"
         self._decisions.record(why, *about)
         log.info("scheduler decided", extra={"what": str(what), "node": command.node, "reason": why})
+        return bool((await self.write(command)).changed)
+
+    async def write_replicas(self, command: Reserve) -> bool:
+        """As `write_decision`."""
+        self._decisions.record(f"replicas of {command.model}: {command.reason}", command.model)
+        log.info("scheduler decided", extra={"what": "reserve", "model": command.model, "reason": command.reason})
         return bool((await self.write(command)).changed)
 
     async def stop(self) -> None:

@@ -38,6 +38,7 @@ from idunno.scheduler.api.calls import JobInfo, ModelInfo, ModelWorker, TaskCoun
 from idunno.scheduler.core.dispatch.backup_tasks import SLOW_MS
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.queues import PLAN
+from idunno.scheduler.state import gpu_room
 from idunno.scheduler.state.loaded_models import waits_for_memory
 
 NAMES_SHOWN: Final = 8
@@ -90,6 +91,11 @@ def model_info(machine: ClusterStateMachine, record: ModelRecord) -> ModelInfo:
         loading=is_loading(record),
         replay=replays.decode(record.replay),
         one_process=has_one_process(record),
+        gpus=record.needs.gpus,
+        gpu_memory=record.needs.gpu_memory,
+        replicas=gpu_room.replica_infos(machine, record),
+        rolling=gpu_room.is_rolling(machine, record),
+        causes_outage=gpu_room.causes_outage(machine, record),
     )
 
 
@@ -146,18 +152,22 @@ def describe_next(machine: ClusterStateMachine, serving: ModelRecord) -> str:
         return f"version {pending.version} is being rolled out {how} {serving.model}`"
     if pending.state == "failed":
         return f"version {pending.version} failed: {_model_reason(machine, pending)}"
-    return f"version {pending.version} is being set up: {pending.reason}"
+    return f"version {pending.version} is being set up: {gpu_room.why_short(machine, pending) or pending.reason}"
 
 
 def _no_fit(machine: ClusterStateMachine, record: ModelRecord) -> str:
     if why := fitting.why_volume_is_away(machine, record.model):
         return why
-    return "" if record.state == "failed" else fitting.why_none(machine.roster, record)
+    if record.state == "failed":
+        return ""
+    return fitting.why_none(machine.roster, record) or gpu_room.why_all_reserved(machine, record)
 
 
 def _model_reason(machine: ClusterStateMachine, record: ModelRecord) -> str:
     """The state machine's reason. For a failed model: the workers' errors, each once."""
     if not record.unloaded_by and (why := _no_fit(machine, record)):
+        return why
+    if not record.unloaded_by and (why := gpu_room.describe_replicas(machine, record)):
         return why
     volume = machine.volumes.find(record.model)
     if volume is not None and volume.move_error and record.state == "undeployed" and not record.workers:
@@ -172,6 +182,8 @@ def _model_reason(machine: ClusterStateMachine, record: ModelRecord) -> str:
         )
     serving = machine.registry.get(record.model)
     still = f", so version {serving.version} still serves" if serving.version != record.version else ""
+    if still and serving.needs.gpus and (serving.state != "deployed" or gpu_room.is_displaced(machine, serving)):
+        still = f", so version {serving.version} starts again"
     details = (failure.partition(": ") for failure in record.failures)
     outage = f"; {outage_in_words(record.outage_ms / 1000)}" if record.outage_ms else ""
     if still and record.configured.has_volume:

@@ -20,14 +20,17 @@
 # Rule 10: A caller may be waiting for the target of its link. So that target neither evicts nor
 #          waits for callers in use, and may exceed the limit instead, if it fits beside each of its
 #          own. A caller evicts its targets last.
+# Rule 11: A container on reserved GPUs is never evicted. Other models have what it leaves of them.
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
 from idunno.base.errors import ModelFailed, NoRoom, NotReady
+from idunno.models.hosted.cards import WHOLE
 from idunno.models.hosted.devices import DeviceUse, Gpu, estimate_gpu_memory
 from idunno.scheduler.core.placement.load_costs import MEMORY_BASE, estimate_memory, format_size, residency_ms
 
@@ -60,6 +63,7 @@ class Model(msgspec.Struct):
     task_ms: int = -ONLINE_MS  # when a task last needed it
     kept: int = 0  # processes that the scheduler wants
     is_single: bool = False  # its process is the only one in the cluster
+    is_pinned: bool = False  # rule 11
     is_stepwise: bool = False  # its open requests are polled, which keeps `online_ms` recent
     was_kept: bool = False  # the scheduler has stopped keeping it
     load_ms: int = 0  # how long the last load took
@@ -114,13 +118,14 @@ class ModelMemory:
         self.resident: dict[Key, Model] = {}  # those with processes: few, of perhaps thousands
         self.versions: dict[str, list[Key]] = {}  # the keys of `models`, by name
         self._measured_needs: dict[Key, int] = {}  # also of models that are no longer assigned
+        self._claimed = Counter[str]()  # the bytes of each card that containers have now
 
     # -- what is held here -------------------------------------------------------------------------
 
-    def hold(self, key: Key, file_bytes: int, *, on_gpu: bool = False) -> None:
+    def hold(self, key: Key, file_bytes: int, *, on_gpu: bool = False, is_pinned: bool = False) -> None:
         """This worker may load the model from now on."""
         known = self._measured_needs.get(key)
-        model = Model(known or estimate_memory(file_bytes), is_measured=known is not None)
+        model = Model(known or estimate_memory(file_bytes), is_measured=known is not None, is_pinned=is_pinned)
         model.gpu_need = estimate_gpu_memory(file_bytes) if on_gpu else 0
         for one in map(self.models.__getitem__, self.versions.get(key[0], ())):
             if one.asked_ms is not None and one.asked_ms >= (model.asked_ms or 0):
@@ -184,6 +189,8 @@ class ModelMemory:
         if why := self.why_not_beside_caller(key, now_ms):
             raise NotReady(why)
         model = self.models[key]
+        if model.gpu_need and self._gpu_room(key)[0] is None:
+            raise NotReady(f"containers have reserved the GPUs of this worker, and leave no room for {key[0]}")
         step = self._plan_gpu_eviction(key, now_ms)
         step = step or self._plan_eviction(key, self._free_bytes(available) - model.need, now_ms)
         if step is None:  # there is room, or nothing else can be unloaded
@@ -252,7 +259,7 @@ class ModelMemory:
         else of the machine."""
         if left >= 0:
             return None
-        rivals = {other: one for other, one in self.models.items() if gpu is None or one.gpu is gpu}
+        rivals = {other: one for other, one in self.models.items() if gpu in (None, one.gpu) and not one.is_pinned}
         for caller in self.waiting_callers(key, now_ms):
             rivals.pop(caller, None)
         spare: list[Key] = []
@@ -282,6 +289,22 @@ class ModelMemory:
         if victims:
             return Step() if busy else Step(unload=tuple(victims))
         return Step() if any(one.is_starting for other, one in rivals.items() if other != key) else None
+
+    def try_claim(self, gpus: Sequence[Gpu], share: int) -> bool:
+        """Give a container these cards, or `share` of each, unless others still have too much."""
+        for gpu in gpus:
+            claimed = self._claimed[gpu.device.id]
+            if claimed and claimed + (share or WHOLE) > gpu.device.memory_bytes:
+                return False
+        self._claimed.update({gpu.device.id: share or WHOLE for gpu in gpus})
+        return True
+
+    def unclaim(self, gpus: Sequence[Gpu], share: int) -> None:
+        self._claimed.subtract({gpu.device.id: share or WHOLE for gpu in gpus})
+
+    def vacate(self, key: Key, gpu: Gpu, now_ms: int) -> Step | None:
+        """The next step that makes models leave what a container has claimed; None: done."""
+        return self._plan_eviction(key, self._gpu_free(gpu), now_ms, gpu)
 
     def cancel_draining(self) -> None:
         for model in self.resident.values():
@@ -395,14 +418,17 @@ class ModelMemory:
         return min(self.limit - used, available - loading_bytes)
 
     def _gpu_free(self, gpu: Gpu) -> int:
-        return gpu.device.memory_bytes - sum(one.gpu_need for one in self.resident.values() if one.gpu is gpu)
+        return self._unclaimed(gpu) - sum(one.gpu_need for one in self.resident.values() if one.gpu is gpu)
+
+    def _unclaimed(self, gpu: Gpu) -> int:
+        return max(0, gpu.device.memory_bytes - self._claimed[gpu.device.id])
 
     def _gpu_room(self, key: Key) -> tuple[Gpu | None, int]:
         """The GPU that the model has or would get, and the bytes that it leaves there."""
         model = self.models[key]
         if model.processes and model.gpu is not None:
             return model.gpu, self._gpu_free(model.gpu)
-        large_enough = (gpu for gpu in self.gpus if 0 < model.gpu_need <= gpu.device.memory_bytes)
+        large_enough = (gpu for gpu in self.gpus if 0 < model.gpu_need <= self._unclaimed(gpu))
         gpu = max(large_enough, key=self._gpu_free, default=None)
         return gpu, (0 if gpu is None else self._gpu_free(gpu)) - model.gpu_need
 
@@ -416,7 +442,7 @@ class ModelMemory:
         request_times = [one.requested_ms for one in self.models.values() if one.requested_ms is not None]
         callers, targets = self.waiting_callers(key, now_ms), self._targets(key[0])
         for other, one in self.models.items():
-            if other == key or not one.processes or one.is_starting or other in callers:
+            if other == key or not one.processes or one.is_starting or one.is_pinned or other in callers:
                 continue
             if not self._is_busy(other, now_ms):
                 found.append((0, one.used_ms, now_ms, other))

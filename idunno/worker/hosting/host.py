@@ -27,10 +27,10 @@ from idunno.base.errors import Exhausted, IdunnoError, NotReady
 from idunno.base.tasks import for_each
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models.findings import findings_of
+from idunno.models.hosted.cards import NO_CARDS, Cards
 from idunno.models.hosted.devices import DeviceUse, why_not_on_gpu
 from idunno.models.kinds import kind
 from idunno.models.signature import Signature, with_timeouts
-from idunno.models.timeouts import LOAD_S
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.scheduler.state.printed_lines import without_lines
 from idunno.sdfs.client.file_client import FileClient
@@ -48,7 +48,7 @@ from idunno.worker.hosting.replacer import Replacer
 from idunno.worker.hosting.replays import PendingReplay, PrepareReplay, VersionRefused
 from idunno.worker.hosting.restarts import Restarts, SettingsSource
 from idunno.worker.hosting.runner import CodeFailed, Runner
-from idunno.worker.hosting.states import SERVING_STATES, TRANSITIONS, next_state, wait_reason
+from idunno.worker.hosting.states import SERVING_STATES, TRANSITIONS, load_progress, next_state, wait_reason
 from idunno.worker.hosting.volume_access import VolumeBusy
 from idunno.worker.hosting.warm_runners import WarmRunners
 from idunno.worker.storage.cache import Cache
@@ -57,8 +57,6 @@ from idunno.worker.storage.signatures import StoredSignature, digest
 
 log = logging.getLogger("idunno.worker")
 
-SLOW_LOAD_MS: Final = 10_000
-"""After this long, a client that waits for a deploy is told that the model is loading."""
 REFRESH_S: Final = 5.0
 """Timeout for reading the stored signature while a task waits in its slot. After that, the task
 decides on batching itself."""
@@ -99,7 +97,7 @@ class ModelHost:
         self._queue = ProcessQueue(self.key, self.processes, loads, lambda: self.state == "ready", self.load_extra)
         self._tasks = HostTasks(self.key, self._on_task_failed)
         self._replacer = Replacer(self, loads, self._queue, self._tasks)
-        self.restarts = Restarts(assignment, settings, self._replacer.replace)
+        self.restarts = Restarts(assignment, settings, self._replace)
         self._has_spares = runners.is_on
         self._local_path, self._files_of, self._on_change = local_path, files_of, on_change
         self._store, self._loader = store, loads
@@ -126,6 +124,14 @@ class ModelHost:
         """Set the model up in the background, and keep it running."""
         self._tasks.begin_once("supervise", self._supervise)
 
+    def update(self, assignment: Assignment) -> None:
+        """The scheduler has sent the assignment again. If it allows the load, it is this worker's
+        turn, or another worker has loaded the version."""
+        self.processes.is_single = assignment.has_one_process
+        if assignment.load:
+            self._must_test_load = assignment.is_untried
+            self._load_allowed.set()
+
     @property
     def is_serving(self) -> bool:
         return self.state in SERVING_STATES
@@ -149,23 +155,17 @@ class ModelHost:
         return None if self.signature is None else with_timeouts(self.signature, self.restarts.settings.timeouts)
 
     @property
+    def is_loading(self) -> bool:
+        """Whether a deploy waits for one of its processes."""
+        return self.state == "loading" and self.processes.count > 0
+
+    @property
     def progress(self) -> str:
         """Progress for a client that waits for the deploy; "": nothing to report."""
         if self._is_replaying:
             return "trying the new version on recent rows"
-        is_slow = self._loader.now_ms() >= self._load_began_ms + SLOW_LOAD_MS
-        if is_slow and self.state == "loading" and self.processes.count:
-            if load_s := self.restarts.settings.timeouts.load_s:
-                return f"still loading the model: that may take {load_s:g} s"
-            return f"still loading the model: that may take {LOAD_S:g} s, or its own load timeout"
-        return self._code.progress(*self.key)
-
-    def allow_load(self, *, must_test_load: bool) -> None:
-        """Let the set-up proceed: it is this worker's turn, or another worker has loaded the
-        version. `must_test_load`: load it before reporting it ready, even if its signature is
-        stored."""
-        self._must_test_load = must_test_load
-        self._load_allowed.set()
+        loading_ms = self._loader.now_ms() - self._load_began_ms if self.is_loading else 0
+        return load_progress(loading_ms, self.restarts.settings.timeouts.load_s) or self._code.progress(*self.key)
 
     @asynccontextmanager
     async def awake(self) -> AsyncIterator[None]:
@@ -250,8 +250,7 @@ class ModelHost:
         """Replace a task's dead process. If this raises NotReady or ModelFailed, there is no
         process to release."""
         await dead.close()
-        self.processes.forget(dead)
-        self.restarts.forget(dead)
+        self._forget(dead)
         self._loader.restarts[self.key[0]] += not self.restarts.is_replacing
         try:
             if self.state != "ready":
@@ -380,7 +379,8 @@ class ModelHost:
     async def _register(self) -> None:
         """Install the model's packages or image, and make it known to the cache and the loader."""
         of_kind, files = kind(self.assignment.runtime), await self._files_of(self.assignment)
-        if (on_gpu := self.assignment.needs.gpu) and (refusal := why_not_on_gpu(of_kind.name)):
+        needs = self.assignment.needs
+        if (on_gpu := needs.gpu and not needs.gpus) and (refusal := why_not_on_gpu(of_kind.name)):
             raise Unresolvable(refusal)
         await self._code.admit(self.assignment)
         await self.restarts.prepare()
@@ -400,7 +400,7 @@ class ModelHost:
         self.processes.choose_layout(of_kind, files)
         self._exit_stack.callback(self._files.hold(files))
         spare = self.processes.spare if self._has_spares else None
-        await self._loader.register(self.key, self, Content(content, self._files.size, spare, on_gpu))
+        await self._loader.register(self.key, self, Content(content, self._files.size, spare, on_gpu, bool(needs.gpus)))
         self._signature_file = StoredSignature(self._store, *self.key, files)
 
     async def _set_up(self) -> None:
@@ -423,9 +423,9 @@ class ModelHost:
                     await self.example.run(runner, self.processes.signatures.get(runner))
                     await self._store_signature(runner)  # which is from before the rows
             if replay is not None and replay.has_rows:
-                await self._run_replay(replay)
-            self._queue.prepare_standby(self._local_path(self._files.folder))
-            await self._store_signature(await self._load_first())
+                await self._store_signature(await self._load_after(replay))
+            else:
+                await self._store_signature(await self._load_with_standby())
             if replay is not None and not replay.has_rows:
                 self.replay = replay.conclude(self.signature)
         finally:
@@ -445,16 +445,26 @@ class ModelHost:
         try:
             yield runner
         finally:
-            self._is_replaying = False
             await self.end_process(runner)
 
-    async def _run_replay(self, replay: PendingReplay) -> None:
-        """Raises VersionRefused."""
+    async def _load_after(self, replay: PendingReplay) -> Runner:
+        """The first process that serves. Raises VersionRefused."""
         async with self._private_process() as runner:
-            await self._store_signature(runner)  # before a row can get into it
-            self._is_replaying = True
+            await self._replay_on(runner, replay)
+        return await self._load_with_standby()
+
+    async def _replay_on(self, runner: Runner, replay: PendingReplay) -> None:
+        await self._store_signature(runner)  # before a row can get into it
+        self._is_replaying = True
+        try:
             await replay.run(runner, self.signature)
+        finally:
+            self._is_replaying = False
         self.replay = replay.conclude(self.signature)
+
+    async def _load_with_standby(self) -> Runner:
+        self._queue.prepare_standby(self._local_path(self._files.folder))
+        return await self._load_first()
 
     async def _preload(self) -> None:
         async def load() -> None:
@@ -530,10 +540,10 @@ class ModelHost:
                     raise
                 self._crashes += 1
 
-    async def _load_first(self) -> Runner:
+    async def _load_first(self, *, is_private: bool = False) -> Runner:
         """Load the only process of the model, for which memory is reserved."""
         self._load_began_ms = self._loader.now_ms()
-        runner = await self._load()
+        runner = await self._load(is_private=is_private)
         self._load_ms = self._loader.now_ms() - self._load_began_ms
         self.processes.idle.append(runner)
         self._measure(runner)
@@ -560,13 +570,15 @@ class ModelHost:
         self._files.release()
         self.restarts.volumes.leave(self.key)
 
-    async def _load(self, *, is_private: bool = False, replaces: Runner | None = None) -> Runner:
+    async def _load(
+        self, *, is_private: bool = False, replaces: Runner | None = None, cards: Cards = NO_CARDS
+    ) -> Runner:
         folder = self._local_path(self._files.folder)
         turn = self.restarts.volumes.turn(self.key, self._replacer.retire, may_wait=not self.is_serving)
         async with turn, self._loader.gpu_for_load(self.key) as gpu:
             load = partial(self.processes.load, folder, self.signature, self._signature_file, gpu)
             runner = await self.restarts.load(
-                partial(load, is_private=is_private, replaces=replaces), may_fall_back=replaces is None
+                partial(load, is_private=is_private, replaces=replaces, cards=cards), may_fall_back=replaces is None
             )
         if self.processes.device is not None:
             self.device = self._loader.memory.record_gpu_use(self.key, self.processes.device)
@@ -598,9 +610,15 @@ class ModelHost:
         elif self.state == "ready":
             self._loader.release_process(self.key)
 
-    async def _reap(self, runner: Runner, *, crashed: bool) -> None:
+    def _forget(self, runner: Runner) -> None:
         self.processes.forget(runner)
         self.restarts.forget(runner)
+
+    async def _replace(self, old: Runner) -> None:
+        await self._replacer.replace(old)
+
+    async def _reap(self, runner: Runner, *, crashed: bool) -> None:
+        self._forget(runner)
         if crashed:
             self._crashes += 1
             self._loader.restarts[self.key[0]] += 1

@@ -9,13 +9,16 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager, nullcontext
+from contextlib import ExitStack, asynccontextmanager, contextmanager, nullcontext
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from idunno.base.errors import NotReady
+from idunno.base.errors import ModelFailed, NotReady
 from idunno.base.tasks import begin, end, is_set_within
 from idunno.models.findings import Finding
+from idunno.models.hosted.cards import Cards
 from idunno.models.hosted.devices import Gpu
+from idunno.models.hosted.stopping import STOP_TIMEOUT_MAX_S
 from idunno.scheduler.state.printed_lines import without_lines
 from idunno.worker.core.idle_models import IdleModels, Spare, is_quick
 from idunno.worker.core.model_memory import Key, ModelMemory, Step
@@ -27,6 +30,8 @@ if TYPE_CHECKING:
 
 ROOM_S: Final = 30.0
 """Timeout for getting memory: three times as long as a model with tasks may stay loaded."""
+CARDS_S: Final = STOP_TIMEOUT_MAX_S + 600.0
+"""Timeout for getting reserved GPUs: their last user finishes a task, and then stops."""
 QUIET_MS: Final = 1_000
 """A new model often gets requests right after its deploy. Leave the CPU to those."""
 READS_MAX: Final = 32
@@ -42,6 +47,7 @@ class Content(NamedTuple):
     file_bytes: int
     spare: Spare | None  # what has the imports that it needs; None: nothing
     on_gpu: bool = False
+    is_pinned: bool = False  # as in Model
 
 
 class ModelUsage(NamedTuple):
@@ -90,7 +96,7 @@ class ModelLoader:
             await self.wait_for_change()
         self.collect_request_times(key[0])  # for the new version to inherit
         self._hosts[key], self._contents[key] = host, content
-        self.memory.hold(key, content.file_bytes, on_gpu=content.on_gpu)
+        self.memory.hold(key, content.file_bytes, on_gpu=content.on_gpu, is_pinned=content.is_pinned)
         self._recall(key)
 
     def _recall(self, key: Key) -> None:
@@ -218,6 +224,27 @@ class ModelLoader:
         assert (model.gpu is not None) == bool(model.gpu_need), "a load without a reservation"
         async with nullcontext() if model.gpu is None else self._gpu_locks[model.gpu.device.id]:
             yield model.gpu
+
+    async def claim_cards(self, key: Key, ids: Sequence[str], share: int, claims: ExitStack) -> Cards:
+        """Wait until these reserved cards have room for a container, which then has them until
+        `claims` closes. `share`: as Needs.gpu_memory. Raises NotReady, ModelFailed."""
+        gpus = tuple(gpu for gpu in self.memory.gpus if gpu.device.id in ids)
+        if len(gpus) < len(ids):
+            raise ModelFailed("this worker no longer offers the reserved GPUs: see `idunno doctor`")
+        try:
+            async with asyncio.timeout(CARDS_S):
+                while not self.memory.try_claim(gpus, share):
+                    await self.wait_for_change()
+                claims.callback(self.notify)
+                claims.callback(self.memory.unclaim, gpus, share)
+                for gpu in gpus:
+                    await self._take_steps(partial(self._vacate, key, gpu))
+        except TimeoutError:
+            raise NotReady(f"the earlier users of its GPUs have not stopped within {CARDS_S:g} s") from None
+        return Cards(gpus, is_shared=bool(share))
+
+    def _vacate(self, key: Key, gpu: Gpu) -> Step | None:
+        return self.memory.vacate(key, gpu, self.now_ms())
 
     def collect_request_times(self, model: str = "") -> None:
         """Online requests bypass the agent, so their times are collected only when needed. `model`:

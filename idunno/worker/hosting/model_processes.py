@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from idunno.base.errors import ModelFailed
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.ipc.control import Load, Loaded
+from idunno.models.hosted.cards import NO_CARDS, Cards
 from idunno.models.hosted.devices import DeviceUse, Gpu
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import kind
@@ -165,10 +166,11 @@ class ModelProcesses:
         *,
         is_private: bool,
         replaces: Runner | None = None,
+        cards: Cards = NO_CARDS,
     ) -> Runner:
         """One more process with the model. It is not added to `idle`. It gets the threads of the
         one that it `replaces`."""
-        spec = dataclasses.replace(self._spec, gpu=gpu, settings=settings)
+        spec = dataclasses.replace(self._spec, gpu=gpu, settings=settings, cards=cards)
         if self.count and not is_private and (standby := await self._activate_standby(spec, signature)) is not None:
             return standby
         self.count += 1
@@ -219,7 +221,7 @@ class ModelProcesses:
                 if runner is not None:
                     await runner.close()
             raise
-        self._release_at_exit(runner, claims)
+        release_at_exit(runner, claims)
         if is_heir:
             self._main = runner
         self.load_ms = loaded.took_ms
@@ -263,14 +265,18 @@ class ModelProcesses:
             self._main = runner
         return runner
 
-    def _release_at_exit(self, runner: Runner, claims: ExitStack) -> None:
-        def on_exit(had_requests: bool) -> None:
-            claims.close()
-            self._on_exit(runner, had_requests)
 
-        runner.on_exit = on_exit
-        if not runner.alive:
-            claims.close()
+def release_at_exit(runner: Runner, claims: ExitStack) -> None:
+    """Close `claims` when the process exits, before anything else hears of that."""
+    then = runner.on_exit
+
+    def on_exit(had_requests: bool) -> None:
+        claims.close()
+        then(had_requests)
+
+    runner.on_exit = on_exit
+    if not runner.alive:
+        claims.close()
 
 
 def _with_settings(request: Load, settings: ProcessSettings, model: str) -> Load:

@@ -23,8 +23,8 @@ class Replacer:
         self._host, self._loader, self._queue, self._tasks = host, loader, queue, tasks
 
     async def replace(self, old: Runner) -> None:
-        """With a volume, or without memory for a second process, requests wait while the new one
-        loads."""
+        """With a volume or reserved GPUs, or without memory for a second process, the old one ends
+        first."""
         host, volumes = self._host, self._host.restarts.volumes
         await volumes.wait(host.key)  # the old one serves while a new volume is prepared
         while host.state in ("loading", "restarting"):
@@ -33,7 +33,7 @@ class Replacer:
         async with host.awake():
             if not old.alive:
                 return
-            if volumes.is_needed(host.key):
+            if host.restarts.stops_first:
                 await self._stop_and_start(old)
             elif await self._loader.evict_idle_for(host.key) and self._loader.try_reserve(host.key):
                 await host.load_extra(replaces=old)

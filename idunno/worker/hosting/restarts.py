@@ -2,10 +2,10 @@
 # or a user asks for it.
 #
 # Rule 1: A process ends only after its replacement has loaded, unless there is no memory for both,
-#         or the name has a volume.
+#         or it has a volume or reserved GPUs.
 # Rule 2: If the model does not load with new values, its processes stay, and further ones get the
 #         last values that worked. The new ones are tried again with backoff: a database may learn
-#         of a password after the cluster does. Not with a volume, where each try is an outage.
+#         of a password after the cluster does. Not where each try is an outage.
 # Rule 3: That must not keep a port open whose grant has ended: such a process ends all the same.
 from __future__ import annotations
 
@@ -81,6 +81,11 @@ class Restarts:
         return self._turn.locked()
 
     @property
+    def stops_first(self) -> bool:
+        """Whether no second process can start beside one."""
+        return self.volumes.is_needed(self._key) or bool(self._assignment.needs.gpus)
+
+    @property
     def error(self) -> str:
         """Why the model does not load with the current values; "" if that is not known."""
         revision, error = self._failure
@@ -125,6 +130,10 @@ class Restarts:
     def forget(self, runner: Runner) -> None:
         self._revisions.pop(runner, None)
 
+    def is_forbidden(self, runner: Runner) -> bool:
+        """Whether rule 3 applies to it."""
+        return runner in self._forbidden()
+
     def on_hosts(self, hosts: tuple[str, ...]) -> None:
         """With other host names, a health path that has failed may pass. Call `check` next."""
         if hosts != self._hosts:
@@ -147,7 +156,7 @@ class Restarts:
                     await self._replace(old)
                 except IdunnoError as error:
                     raise ModelFailed(f"{error}; the old processes keep serving" if old.alive else str(error)) from None
-                if self.error and self.volumes.is_needed(self._key):
+                if self.error and self.stops_first:
                     raise ModelFailed(f"{self.error}; it has started again with its earlier settings")
 
     async def replace_sick(self, old: Runner) -> None:
@@ -186,7 +195,7 @@ class Restarts:
         while (old := self._outdated()) is not None:
             revision = self._source.revision(self._key)
             try:
-                if not (self.error and self.volumes.is_needed(self._key)):
+                if not (self.error and self.stops_first):
                     async with self._turn:
                         await self._replace(old)
             except IdunnoError as error:
@@ -196,6 +205,6 @@ class Restarts:
                 self._changed.clear()
                 for runner in self._forbidden():
                     await runner.close()
-                retry_s = None if self.volumes.is_needed(self._key) else pause_s
+                retry_s = None if self.stops_first else pause_s
                 has_changed = await tasks.is_set_within(self._changed, retry_s)
                 pause_s = RETRY_FIRST_S if has_changed else min(2 * pause_s, RETRY_MAX_S)

@@ -3,6 +3,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from idunno.models.timeouts import LOAD_S
 from idunno.worker.core.model_memory import Key
 from idunno.worker.hosting.loads import ModelLoader
 from idunno.worker.storage.model_files import ModelFiles
@@ -20,12 +21,25 @@ TRANSITIONS: Final[dict[str, dict[str, str]]] = {
 }
 SERVING_STATES: Final = ("ready", "asleep", "waking")
 """The states in which the worker accepts tasks: an unloaded model is loaded on demand."""
+SLOW_LOAD_MS: Final = 10_000
+"""After this long, a client that waits for a deploy is told that the model is loading."""
+PROGRESS_MS: Final = 30_000
+"""It is told again at this interval."""
 
 
 def next_state(state: str, event: str, key: Key) -> str:
     if event not in TRANSITIONS[state]:
         raise AssertionError(f"model {key[0]}: no {event!r} in {state!r}")
     return TRANSITIONS[state][event]
+
+
+def load_progress(loading_ms: int, timeout_s: float) -> str:
+    """For a client that waits for a deploy; "" at first. `timeout_s`: 0 unless it is set."""
+    if loading_ms < SLOW_LOAD_MS:
+        return ""
+    limit = f"{timeout_s:g} s" if timeout_s else f"{LOAD_S:g} s, or its own load timeout"
+    after = f" after {loading_ms // PROGRESS_MS * PROGRESS_MS // 1000} s" if loading_ms >= PROGRESS_MS else ""
+    return f"still loading the model{after}: that may take {limit}"
 
 
 def wait_reason(state: str, key: Key, loader: ModelLoader, files: ModelFiles) -> str:

@@ -147,6 +147,9 @@ class SimRunner:
             if rows:
                 turn_s = await next_turn(count)
 
+    def announce(self, upcoming: Run) -> None:
+        pass
+
     async def run_in_turns(self, request: Run, next_turn: NextTurn | None, *, timeout_s: float) -> TaskResult:
         first, split = request.first, request.split
         lines = (await self._lines(request.path, split))[first : request.last]

@@ -31,6 +31,7 @@ from idunno.coordinator.state_machine.schema.records import (
     Block,
     ModelFile,
     Record,
+    Replica,
 )
 from idunno.coordinator.state_machine.schema.roster_commands import AddKey as AddKey
 from idunno.coordinator.state_machine.schema.roster_commands import AddNode as AddNode
@@ -140,6 +141,19 @@ class RemoveOrphan(Record, frozen=True, tag="remove-orphan"):
 # -- registry --------------------------------------------------------------------------------------
 
 
+NEW_VERSION: Final = 0
+"""In a deploy's replicas: the version that it creates."""
+
+
+class Reserve(Record, frozen=True, tag="reserve"):
+    """Replace the list of a deployment's replicas on GPUs, if it is still `old`."""
+
+    model: str
+    old: tuple[Replica, ...]
+    new: tuple[Replica, ...]
+    reason: str
+
+
 class Deploy(Record, frozen=True, tag="deploy"):
     model: str
     runtime: str
@@ -167,6 +181,7 @@ class Deploy(Record, frozen=True, tag="deploy"):
     replication: str = ""  # as in ModelRecord; only from state machine version 9 on
     is_indirect: bool = False  # as in ModelRecord; from state machine version 9 on
     by_admin: bool = False  # likewise; the state machine decides it again
+    reserve: Reserve | None = None  # its first replicas on GPUs; from state machine version 10 on
 
 
 class Promote(Record, frozen=True, tag="promote"):
@@ -416,6 +431,7 @@ Command: TypeAlias = (
     | SetLoaded
     | Assign
     | Unassign
+    | Reserve
     | ReportWorker
     | CountQueries
     | SetBatchSize
@@ -495,6 +511,7 @@ SINCE: Final[dict[type[Any], int]] = {
     GrantPorts: 8,
     configs.SetConfig: 9,
     LinkFile: 9,
+    Reserve: 10,
     **volumes.SINCE,
     **domains.SINCE,
 }

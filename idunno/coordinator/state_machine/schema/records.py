@@ -241,7 +241,9 @@ class Replica(Record, frozen=True):
     memory_bytes: int = 0  # of each card; 0: all
     is_ready: bool = False
     error: str = ""  # why its container has not started, beside others that have
-    # The replicas that were stopped for it. Their cards stay reserved until it is ready.
+    is_retiring: bool = False  # its version is superseded, but it gets requests until it is replaced
+    may_restart: bool = False  # as in Slot
+    # The replicas that were stopped for it. Their cards stay reserved until its version serves.
     displaced: tuple[Replica, ...] = ()
 
 

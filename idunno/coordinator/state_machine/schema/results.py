@@ -137,6 +137,7 @@ TYPES: Final[dict[type[Any], type[msgspec.Struct]]] = {
     commands.SetLoaded: Done,
     commands.Assign: Done,
     commands.Unassign: Done,
+    commands.Reserve: Done,
     commands.ReportWorker: ModelResult,
     commands.CountQueries: Done,
     commands.SetBatchSize: Done,

@@ -446,6 +446,9 @@ class Registry:
         """Store a kept version with changes that leave its state as it is."""
         self._models[record.model].put(record)
 
+    def set_replicas(self, model: str, replicas: tuple[Replica, ...]) -> None:
+        self._models[model].replicas = replicas
+
     def set_owner(self, record: ModelRecord, owner: str) -> None:
         deployer = "" if deployer_of(record) == owner else deployer_of(record)
         self._models[record.model].put(msgspec.structs.replace(record, owner=owner, deployer=deployer))
@@ -524,7 +527,8 @@ class Registry:
             line = f"{name_of(node)}: {error[:ERROR_MAX]}"
             record = msgspec.structs.replace(record, failures=(*record.failures, line)[-FAILURES_KEPT:])
         is_final = command.is_final and record.before == NEVER_SERVED and all(w.state != "ready" for w in workers)
-        if error and record.configured.has_volume and version == self._models[model].pending:
+        has_displaced = any(one.displaced and one.version == version for one in self.replicas(model))
+        if error and (record.configured.has_volume or has_displaced) and version == self._models[model].pending:
             is_final = True  # each further attempt would stop the serving version again
         if is_final:  # other workers would fail too
             record = msgspec.structs.replace(record, workers=tuple(w for w in workers if w.state == "failed"))

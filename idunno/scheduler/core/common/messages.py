@@ -11,6 +11,7 @@ from idunno.coordinator.state_machine.schema.dataset_commands import CommitDatas
 from idunno.coordinator.state_machine.schema.records import Block, ModelFile
 from idunno.jobs.pipeline import Pipeline
 from idunno.models.hosted.access import NO_ACCESS, Access
+from idunno.models.hosted.cards import Slot
 from idunno.models.hosted.needs import ANY_NODE, Needs
 from idunno.models.hosted.network import NetworkFor
 from idunno.wire.calls import Empty, Method, Role
@@ -63,6 +64,7 @@ class Assignment(msgspec.Struct, frozen=True):
     has_one_process: bool = False  # in the whole cluster; this may change while the worker holds it
     has_settings: bool = False  # its name has some, which the worker reads from its own state machine
     has_volume: bool = False  # likewise
+    slots: tuple[Slot, ...] = ()  # its replicas on this worker's GPUs; they may change too
 
 
 class AskFiles(msgspec.Struct, frozen=True):
@@ -104,6 +106,17 @@ class Kept(msgspec.Struct, frozen=True):
     processes: int
 
 
+class ReplicaReport(msgspec.Struct, frozen=True):
+    """The state of a replica on a worker's GPUs."""
+
+    model: str
+    version: int
+    number: int
+    is_ready: bool
+    error: str = ""  # as in Replica
+    wants_restart: bool = False  # until it has restarted
+
+
 class Poll(msgspec.Struct, frozen=True):
     """A worker asks for tasks and reports its state. The response comes when there is something to
     send, or after `wait_s`."""
@@ -128,6 +141,7 @@ class Poll(msgspec.Struct, frozen=True):
     # Beyond `free`, it takes a split of any model but these, to run in turns. None: it takes none.
     full_models: list[str] | None = None
     has_relay: bool = False  # containers get their ports, whatever `network_for` says
+    replicas: list[ReplicaReport] = []
 
 
 class Share(msgspec.Struct, frozen=True):

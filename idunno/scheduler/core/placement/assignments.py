@@ -12,7 +12,7 @@
 #         would wait for the load, and a version that cannot be loaded any more would serve.
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import groupby
 from operator import attrgetter
 from typing import Final, NamedTuple
@@ -21,7 +21,14 @@ import msgspec
 from blake3 import blake3
 
 from idunno.base.ids import NodeId
-from idunno.coordinator.state_machine.schema.records import ModelRecord, awaits_example, deployer_of, has_one_process
+from idunno.coordinator.state_machine.schema.records import (
+    ModelRecord,
+    Replica,
+    awaits_example,
+    deployer_of,
+    has_one_process,
+)
+from idunno.models.hosted.cards import Slot
 from idunno.scheduler.core.common.messages import Assignment, Key
 
 ASSIGNMENTS_BYTES_MAX: Final = 512 * 1024
@@ -33,8 +40,8 @@ class _Entry(msgspec.Struct, frozen=True):
     size: int  # bytes of `assignment` in a response
     bare_size: int  # the same without its files
     # Model, version, and since when a report of the worker is awaited; negative while others load
-    # first. Then whether it has one process.
-    mark: tuple[str, int, int, bool]
+    # first. Then whether it has one process, and its replicas on GPUs.
+    mark: tuple[str, int, int, bool, tuple[Slot, ...]]
 
 
 class Rank(NamedTuple):
@@ -50,10 +57,15 @@ class Rank(NamedTuple):
 
 
 class Assigned:
-    def __init__(self, versions: Iterable[ModelRecord], rank: Callable[[NodeId, str, int], Rank] | None = None) -> None:
+    def __init__(
+        self,
+        versions: Iterable[ModelRecord],
+        rank: Callable[[NodeId, str, int], Rank] | None = None,
+        replicas: Callable[[str], Sequence[Replica]] = lambda model: (),
+    ) -> None:
         """`versions`: those of one model stand together. `rank`: returns how well a worker can load
         that version of a model now. None: all alike."""
-        self._rank = rank
+        self._rank, self._replicas = rank, replicas
         self._entries: dict[NodeId, dict[Key, _Entry]] = {}
         self._workers: dict[str, list[tuple[NodeId, Key]]] = {}  # the workers of each model
         # What `of` returns, until it changes.
@@ -66,7 +78,9 @@ class Assigned:
         now = {
             (node, (model, record.version)): entry
             for index, record in enumerate(versions)
-            for node, entry in _entries(record, self._may_load(record), serves=index == 0).items()
+            for node, entry in _entries(
+                record, self._may_load(record), self._replicas(model), serves=index == 0
+            ).items()
         }
         for node, key in self._workers.pop(model, ()):
             if (node, key) not in now:
@@ -146,7 +160,9 @@ def assignment_of(record: ModelRecord, *, is_untried: bool = False) -> Assignmen
     )
 
 
-def _entries(record: ModelRecord, may_load: Collection[NodeId], *, serves: bool) -> dict[NodeId, _Entry]:
+def _entries(
+    record: ModelRecord, may_load: Collection[NodeId], replicas: Sequence[Replica], *, serves: bool
+) -> dict[NodeId, _Entry]:
     is_untried = not serves and all(worker.state != "ready" for worker in record.workers)
     assignment = assignment_of(record, is_untried=is_untried)
     bare = msgspec.structs.replace(assignment, files=[])
@@ -154,7 +170,7 @@ def _entries(record: ModelRecord, may_load: Collection[NodeId], *, serves: bool)
     later = msgspec.structs.replace(assignment, load=False)
 
     def entry(sent: Assignment, since_ms: int) -> _Entry:
-        return _Entry(sent, size, bare_size, (record.model, record.version, since_ms, sent.has_one_process))
+        return _Entry(sent, size, bare_size, (record.model, record.version, since_ms, sent.has_one_process, ()))
 
     ready = entry(msgspec.structs.replace(assignment, is_reported=True), 0)
     entries: dict[NodeId, _Entry] = {}
@@ -168,4 +184,17 @@ def _entries(record: ModelRecord, may_load: Collection[NodeId], *, serves: bool)
                 entries[worker.node] = entry(later, -1 - worker.since_ms)
         elif worker.state != "failed":
             entries[worker.node] = ready
+    if record.needs.gpus:
+        own = [one for one in replicas if one.version == record.version]
+        return {
+            node: _with_slots(entry, own, node)
+            for node, entry in entries.items()
+            if any(one.node == node for one in own)
+        }
     return entries
+
+
+def _with_slots(entry: _Entry, replicas: Sequence[Replica], node: NodeId) -> _Entry:
+    slots = tuple(Slot(one.number, one.cards, one.may_restart) for one in replicas if one.node == node)
+    assignment, more = msgspec.structs.replace(entry.assignment, slots=slots), len(msgspec.msgpack.encode(slots))
+    return _Entry(assignment, entry.size + more, entry.bare_size + more, (*entry.mark[:4], slots))

@@ -61,6 +61,7 @@ COMMANDS: list[c.Command] = [
     c.SetLoaded("digits", False),
     c.Assign("digits", 1, N1, ""),
     c.Unassign("digits", 1, N1, ""),
+    c.Reserve("digits", (), (), ""),
     c.ReportWorker("digits", 1, N1),
     c.CountQueries((("digits", timing(3)),)),
     c.SetBatchSize("digits", 5),
