@@ -63,7 +63,7 @@ class AppLinks:
         self.unused.set()
 
     def change(self, links: Sequence[AppLink]) -> None:
-        """Call this in the same turn of the loop as the change of routes."""
+        """Call this after the change of routes, in the same turn of the loop."""
         old, self._servers = self._servers, {}
         self._memories = {one.caller: self._memories.get(one.caller) or Memory(CALLER_BYTES_MAX) for one in links}
         descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -118,6 +118,7 @@ class LinkServer(Server):
     def __init__(self, link: AppLink, service: InferenceService, read_large: ReadLarge, memory: Memory) -> None:
         super().__init__(self._route, time.time, CONNECTIONS_MAX)
         self.is_paused: Callable[[str], bool] | None = None
+        self._service, self._is_engine = service, False
         self._rights = rights = LinkRights(link)
         self._user = f"link:{link.caller}"  # no user can have this name
         self._key = KeyState(Key(self._user, b"", self._user, Role.USER.value), 0.0)
@@ -134,9 +135,11 @@ class LinkServer(Server):
 
     def change(self, link: AppLink, connections_max: int) -> None:
         self._site.connections_max = connections_max
-        if link == self._rights.link:
+        route = self._service.backend.routes.get(link.target)
+        is_engine = self._is_engine if route is None or route.signature is None else route.signature.is_engine
+        if (link, is_engine) == (self._rights.link, self._is_engine):
             return
-        self._rights.link = link
+        self._rights.link, self._is_engine = link, is_engine
         self._site.forget_heads()
         if link.why_closed and link.is_deployed:  # a request that waits could get the stranger's route
             for connection in list(self._site.connections):
@@ -149,7 +152,8 @@ class LinkServer(Server):
     def _route(self, request: Request) -> Handler:
         """Raises IdunnoError."""
         self._rights.check_open()
-        handler = self._web(request) if self._rights.link.is_web_app else self._model(request)
+        is_relayed = self._is_engine and request.target.startswith(b"/v1/")  # in place of the engine's own
+        handler = self._web(request) if self._rights.link.is_web_app and not is_relayed else self._model(request)
 
         def handle(request: Request) -> None:
             self._rights.check_open()

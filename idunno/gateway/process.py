@@ -185,9 +185,9 @@ class Process:
         os._exit(1)  # at once: it may hold keys that the lost message would have revoked
 
     def _change_routes(self, routes: Routes) -> None:
-        self._app_links.change(routes.app_links)
         self.dispatcher.set_absent(routes.absent)
         self.dispatcher.change_routes(routes.changed, routes.gone, is_caught_up=routes.is_caught_up)
+        self._app_links.change(routes.app_links)
         self.service.forget(routes.gone)
         self.service.applications.change(routes.applications, routes.applications_gone)
         self.service.clashes = frozenset(routes.clashes)

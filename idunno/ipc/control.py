@@ -3,7 +3,7 @@
 # Rule 1: a frame is a length (4 bytes, little-endian) and that many bytes of MessagePack, at most
 #         FRAME_BYTES_MAX from the child.
 # Rule 2: one request at a time, each with exactly one response. The child sends Ready first.
-#         Only Stop and End may follow a request before its response, and have none of their own.
+#         Only Upcoming, Stop and End may precede the last response, and have none of their own.
 # Rule 3: bulk data never passes here: inputs and outputs are files, named by path. Only a small
 #         output may be part of the response, and rows that must stay off the disk.
 # Rule 4: the agent does not trust the child. It kills a child whose response cannot be decoded.
@@ -264,6 +264,12 @@ class SelfTest(msgspec.Struct, frozen=True, tag="self-test"):
     """Call the model with its example, or with a synthetic row."""
 
 
+class Upcoming(msgspec.Struct, frozen=True, tag="upcoming"):
+    """The Run that will probably be the next. The child may begin its first rows."""
+
+    run: Run
+
+
 class Stop(msgspec.Struct, frozen=True, tag="stop"):
     """The agent no longer wants the result of its last Run: end it between two chunks, and respond
     with Refused. If the response is already sent, this has no effect."""
@@ -292,6 +298,7 @@ Request: TypeAlias = (
     | Answer
     | Replay
     | SelfTest
+    | Upcoming
     | Stop
 )
 

@@ -200,10 +200,21 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     answers_synthetic: bool = False  # its code has answered a synthetic row at its first load
     port: int = 0  # on which its container has answered at its first load
     findings: tuple[str, ...] = ()  # internal: as JSON, the warnings and differences that a setting may end
+    token_limit: str = ""  # the field in which its servers take a chat's limit of tokens; "": max_tokens
 
     @property
     def has_container(self) -> bool:
         return bool(self.port)
+
+    @property
+    def is_engine(self) -> bool:
+        """Whether it is a container that was deployed with a task."""
+        return self.has_container and bool(self.endpoints)
+
+    @property
+    def declares_rows(self) -> bool:
+        """Whether it is a web app that takes rows, which are declared free of effects."""
+        return bool(self.route) or self.is_engine
 
     @property
     def image(self) -> ImagePreprocessing | None:

@@ -9,13 +9,14 @@ import os
 import select
 
 from idunno.ipc import control
-from idunno.ipc.control import End, Request, Stop
+from idunno.ipc.control import End, Request, Run, Stop, Upcoming
 
 
 class AgentPipe:
     def __init__(self, descriptor: int) -> None:
         self.descriptor = descriptor
         self._has_ended = False
+        self._upcoming: Run | None = None
 
     def fileno(self) -> int:
         return self.descriptor
@@ -31,13 +32,19 @@ class AgentPipe:
         if isinstance(message := control.decode_request(payload), End):
             self._has_ended = True
             return None
+        if isinstance(message, Upcoming):
+            self._upcoming = message.run
         return message
 
+    def take_upcoming(self) -> Run | None:
+        """The task that the agent has last announced, once."""
+        upcoming, self._upcoming = self._upcoming, None
+        return upcoming
+
     def stopped(self) -> bool:
-        """Whether the agent sent Stop or End, the only messages that may precede our response."""
-        if not select.select([self.descriptor], [], [], 0)[0]:
+        """Whether the agent sent Stop or End."""
+        if not select.select([self.descriptor], [], [], 0)[0] or isinstance(message := self.read(), Upcoming):
             return False
-        message = self.read()
         if not isinstance(message, Stop | None):
             raise AssertionError(f"{type(message).__name__} came before the response to the last request")
         return True

@@ -17,7 +17,6 @@ import gc
 import math
 import os
 import random
-import re
 import select
 import sys
 import threading
@@ -76,6 +75,7 @@ from idunno.ipc.control import (
     Stop,
     Survey,
     UniteKept,
+    Upcoming,
 )
 from idunno.ipc.packets import Ended, Packets, inherited_socket
 from idunno.ipc.replay_page import ReplayPage
@@ -91,19 +91,18 @@ from idunno.models.kinds.run_files import RunFiles
 from idunno.models.signature import Signature, takes_frame
 from idunno.runner.agent_pipe import AgentPipe
 from idunno.runner.batching.batched_model import BatchedModel
-from idunno.runner.batching.rejections import is_oom
 from idunno.runner.early_imports import EarlyImports
-from idunno.runner.health.path import READY_S, HealthPath, Unhealthy
+from idunno.runner.health.path import READY_S, HealthPath
 from idunno.runner.health.self_test import self_test
 from idunno.runner.health.streaks import Streaks
 from idunno.runner.hints.board import BOARD
 from idunno.runner.hints.loads import watch_loads
 from idunno.runner.interface import timeouts
 from idunno.runner.interface.model import CallContext, Observer
-from idunno.runner.interface.network_errors import network_hint
 from idunno.runner.interface.tracebacks import Tracebacks
 from idunno.runner.interface.web import WebApp
 from idunno.runner.jobs import threads
+from idunno.runner.jobs.ahead import Ahead
 from idunno.runner.jobs.late_imports import import_for_tables
 from idunno.runner.jobs.planning import plan_job, survey
 from idunno.runner.jobs.sources import InThread
@@ -111,6 +110,7 @@ from idunno.runner.jobs.tasks import Tasks
 from idunno.runner.jobs.time_slicer import TimeSlicer
 from idunno.runner.jobs.turns import Turns
 from idunno.runner.load import import_libraries, load_model
+from idunno.runner.load_failures import where_it_recurs
 from idunno.runner.requests import RequestHandler, answer_example
 from idunno.runner.spinning import Spinner
 from idunno.runner.stop.ending import ENDING
@@ -146,8 +146,9 @@ class ModelRunner:
         slicer: TimeSlicer | None = None,
         in_thread: InThread = lambda work: work(),
         turns: Turns | None = None,
+        ahead: Ahead | None = None,
     ) -> None:
-        self._new_tasks = partial(Tasks, pause, slicer or TimeSlicer(), in_thread, turns)
+        self._new_tasks = partial(Tasks, pause, slicer or TimeSlicer(), in_thread, turns, ahead)
         self._tasks = self._new_tasks()
         self._model: BatchedModel | None = None
         self._directing: Generator[Direction, bytes, None]  # the last task of an application
@@ -233,10 +234,10 @@ class ModelRunner:
                 case SelfTest():
                     is_called = self_test(self.model(), Path(self._loaded.folder), has_effects=self._loaded.may_write)
                     return SelfTested(is_called or self.health_path is not None)
-                case Stop() | Resume():
+                case Stop() | Resume() | Upcoming():
                     raise AssertionError("only a running task reads these")
         except IdunnoError as error:
-            recurs = _where_it_recurs(error, request) if isinstance(request, Load) else ""
+            recurs = where_it_recurs(error, request) if isinstance(request, Load) else ""
             return Refused(error.code, one_line(str(error)), recurs, isinstance(error, RowsInteract))
         except OSError as error:
             return Refused(
@@ -249,6 +250,7 @@ class ModelRunner:
 
     def free_memory(self) -> None:
         """Give the memory that the largest task so far needed back to the machine."""
+        self._tasks.ahead.cancel()
         if self._model is not None:
             self._model.free_memory()
         gc.collect(0)  # garbage of failed requests
@@ -344,22 +346,6 @@ def _ready_s(signature: Signature, loaded_in_s: float) -> float:
     return load_s - loaded_in_s - 1 if load_s else READY_S
 
 
-def _where_it_recurs(error: IdunnoError, request: Load) -> str:
-    """Where a failed load would fail again. Nodes may differ in their packages and libraries."""
-    if isinstance(error, Unhealthy) and request.signature is not None:  # it has passed before
-        return ""
-    cause = error.__cause__
-    if cause is not None and network_hint(cause):  # a hub's client retries for minutes at each attempt
-        return "everywhere"
-    is_of_system = isinstance(cause, OSError) and not isinstance(cause, FileNotFoundError | PermissionError)
-    if is_of_system or is_oom(str(error)):
-        return ""
-    has_packages = PACKAGES in os.environ
-    is_of_code = isinstance(cause, SyntaxError | NameError | FileNotFoundError | KeyError | ArithmeticError)
-    is_of_machine = type(cause) is ImportError or re.search(r"(?i)\.so\b|java|jvm", str(error))
-    return "everywhere" if (has_packages or is_of_code) and not is_of_machine else "here"
-
-
 def _container_variables(request: Load) -> dict[str, str] | None:
     """They stay out of this process's environment. None: the version has no container."""
     folder = Path(request.folder)
@@ -434,7 +420,7 @@ class ServeLoop:
                 if request is None:
                     ENDING.note_threads()
                     return
-                if not isinstance(request, Stop):  # a late Stop, sent before our response arrived
+                if not isinstance(request, Stop | Upcoming):  # a late Stop was sent before our response arrived
                     yield request
 
     def pause(self) -> bool:
@@ -569,7 +555,7 @@ def main() -> None:
         responses.flush()
         return work.await_turn()
 
-    runner = ModelRunner(work.pause, work.slicer, work.in_thread, Turns(await_turn))
+    runner = ModelRunner(work.pause, work.slicer, work.in_thread, Turns(await_turn), Ahead(pipe.take_upcoming))
     if len(sys.argv) > 1:
         channel, page = map(int, sys.argv[1:])
         sys.setswitchinterval(GIL_SWITCH_S)

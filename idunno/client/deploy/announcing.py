@@ -60,7 +60,8 @@ def _unused(spec: RunSpec) -> ModelConfig:
 
 
 def _choices(plan: VersionPlan) -> Iterator[str]:
-    if plan.request.rollout.shadow and plan.spec.runtime == WEB and not plan.request.project.route:
+    takes_rows = plan.spec.runtime != WEB or plan.request.project.route or plan.spec.launch.engine
+    if plan.request.rollout.shadow and not takes_rows:
         yield "warning: a web app's shadow gets no requests unless it has a `--route`: else deploy a canary"
     yield from plan.source.found.notes
     if note := late_variables_note(plan.spec):

@@ -206,7 +206,8 @@ class Replayer:
         self._version, self._old, self._errors = version, old, Counter[str]()
         self._records = [record for record in records if record.rows]
         self._health, self._request_timeout_s = health, request_timeout_s
-        self._lacks_app_rows = old is not None and old.kind == WEB and not self._records and not (silent and old.route)
+        is_app = old is not None and old.kind == WEB and not old.is_engine
+        self._lacks_app_rows = is_app and not self._records and not (silent and old and old.route)
         self.has_rows = bool(self._records)
         why = uncalled = ""
         if silent:
@@ -223,7 +224,7 @@ class Replayer:
         )
 
     async def run(self, runner: Runner, new: Signature | None) -> None:
-        if ports_of(self._version) and (new is None or not new.route):
+        if ports_of(self._version) and (new is None or not new.declares_rows):
             self._result = replace(self._result, incomplete="it has a network, so a row may have effects")
             return
         if self._old is not None and self._old.image is not None and (new is None or new.image != self._old.image):

@@ -32,6 +32,9 @@ def choose(
 ) -> Choice:
     """The choice for an app. `processes`: as in its model.toml. `command`: what precedes the flags
     of the counts in messages."""
+    if launch.engine is not None and processes <= 1:
+        note = "" if any(counts) else "the engine gets one container; `--workers N` gives it replicas"
+        return Choice(SINGLE, counts, note)
     if processes == 1 and counts.allow_only_one:
         return Choice(
             SINGLE, counts, f"the app gets one process, because of `processes = 1` and `{command}--workers 1`"

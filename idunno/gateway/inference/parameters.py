@@ -53,7 +53,8 @@ def attach(
 
 
 def _is_encoder(signature: Signature) -> bool:
-    return signature.kind == "encoder" or (signature.kind == "upstream" and signature.task in _TASKS_OF_ENCODERS)
+    is_relayed = signature.kind == "upstream" or signature.is_engine
+    return signature.kind == "encoder" or (is_relayed and signature.task in _TASKS_OF_ENCODERS)
 
 
 def _ignored_by_encoder(body: bytes, signature: Signature) -> str:

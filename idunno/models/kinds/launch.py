@@ -10,6 +10,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.models.findings import Finding
 from idunno.models.hosted.containers import Container
 from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.upstream import Engine
 
 START_SINCE: Final = 9
 """The state machine version from which every worker obeys a Start."""
@@ -43,6 +44,7 @@ class Launch(msgspec.Struct, frozen=True, omit_defaults=True):
     workers: int = 0  # the worker processes that the project's command asks for; 0: it does not say
     start: Start | None = None  # None: it is no web app, or release 0.5.0 has stored it
     container: Container | None = None  # None: it runs in the sandbox
+    engine: Engine | None = None  # of a container with `--task`
 
     @property
     def import_path(self) -> tuple[str, ...]:

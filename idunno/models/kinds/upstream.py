@@ -1,5 +1,5 @@
 # The settings of a model that stands for OpenAI-compatible servers
-# (docs/internals/decisions/0080-secrets.md).
+# (docs/internals/decisions/0080-secrets.md), and of an engine: such a server in a container.
 #
 # Rule 1: the settings are validated whenever they are made or read, so by the worker too.
 # Rule 2: an error never quotes an address or the value of `key_env`. Either may hold a secret, and
@@ -7,7 +7,7 @@
 from __future__ import annotations
 
 import re
-from typing import Annotated, Final, NamedTuple
+from typing import Annotated, Final, NamedTuple, TypeAlias, TypeVar
 
 import msgspec
 
@@ -23,6 +23,12 @@ ADDRESSES_MAX: Final = 32
 KEY_PREFIX: Final = "IDUNNO_UPSTREAM_KEY"
 CA_VARIABLE: Final = "IDUNNO_UPSTREAM_CA"
 OPTIONS: Final = ("model", "key_env", "timeout", "batch_requests")
+ENGINE_OPTIONS: Final = ("model", "key_env", "batch_requests")
+ENGINES_SINCE: Final = 10
+"""The state machine version from which every worker serves an engine."""
+SILENCE_S: Final = 300.0
+SILENCE_MAX_S: Final = 590
+"""For how long a server may be silent. The runner ends a request after 600 s."""
 TASKS: Final = {
     "text-generation": (CHAT, COMPLETIONS),
     "text-completion": (COMPLETIONS,),
@@ -37,6 +43,11 @@ _address: Final = re.compile(
     r"(https?)://((?:([\w.-]{1,253})|\[([\da-f:.]{2,45})\])(?::([1-9]\d{0,4}))?)((?:/[\w.~%:+-]+){0,20})/?",
     re.ASCII | re.IGNORECASE,
 ).fullmatch
+
+T = TypeVar("T")
+_Tasks: TypeAlias = Annotated[tuple[str, ...], msgspec.Meta(min_length=1)]
+_Name: TypeAlias = Annotated[str, msgspec.Meta(max_length=500)]
+_Requests: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=128)]
 
 
 class Address(NamedTuple):
@@ -63,26 +74,43 @@ class Upstream(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_def
     """The content of FILE. Raises InvalidArgument."""
 
     addresses: Annotated[tuple[str, ...], msgspec.Meta(min_length=1, max_length=ADDRESSES_MAX)]
-    tasks: Annotated[tuple[str, ...], msgspec.Meta(min_length=1)] = ("text-generation",)
+    tasks: _Tasks = ("text-generation",)
     """`predict` does the first."""
-    model: Annotated[str, msgspec.Meta(max_length=500)] = ""
+    model: _Name = ""
     """Its name on the servers; "": the only one that they list at deploy."""
     key_env: str = ""
-    timeout: Annotated[float, msgspec.Meta(gt=0, le=590)] = 300.0
-    """For how many seconds a server may be silent. The runner ends a request after 600."""
-    batch_requests: Annotated[int, msgspec.Meta(ge=1, le=128)] = 4
+    timeout: Annotated[float, msgspec.Meta(gt=0, le=SILENCE_MAX_S)] = SILENCE_S
+    batch_requests: _Requests = 4
     """How many requests of jobs one node has open for each server."""
 
     def __post_init__(self) -> None:
         if len({read_address(one, number) for number, one in enumerate(self.addresses, 1)}) < len(self.addresses):
             raise InvalidArgument("an address is given twice: name each server once")
-        if not TASKS.keys() >= set(self.tasks):
-            raise InvalidArgument(f"the task of a server must be one or more of {', '.join(SHORT_TASKS)}")
+        _check_tasks(self.tasks)
         if self.key_env and not re.fullmatch(rf"{KEY_PREFIX}(_\w{{1,60}})?", self.key_env, re.ASCII):
             raise InvalidArgument(
                 f"key_env must name a variable of the nodes, either {KEY_PREFIX} or {KEY_PREFIX}_NAME: "
                 "see `idunno docs openai-api`"
             )
+
+
+class Engine(msgspec.Struct, frozen=True, omit_defaults=True):
+    """How a container is served at /v1, with fields as in Upstream. Raises InvalidArgument."""
+
+    tasks: _Tasks
+    model: _Name = ""
+    key_env: str = ""  # one of the container's variables or secrets
+    batch_requests: _Requests = 32
+
+    def __post_init__(self) -> None:
+        _check_tasks(self.tasks)
+        if self.key_env and not re.fullmatch(r"[A-Za-z_]\w{0,127}", self.key_env, re.ASCII):
+            raise InvalidArgument("key_env must be the name of the container's secret that holds the key")
+
+
+def _check_tasks(tasks: tuple[str, ...]) -> None:
+    if not TASKS.keys() >= set(tasks):
+        raise InvalidArgument(f"the task of a server must be one or more of {', '.join(SHORT_TASKS)}")
 
 
 def is_source(path: object) -> bool:
@@ -96,9 +124,27 @@ def of_source(source: str, choices: Choices) -> Upstream:
     if choices.quantize:
         raise InvalidArgument("the server has the weights of this model: omit --quantize")
     addresses = [one.strip().removeprefix(PREFIX) for one in source.split(",")]
+    return _converted(Upstream, choices, addresses=addresses)
+
+
+def engine_of(choices: Choices) -> Engine | None:
+    """That of a container with these choices; None for a mere web app. Raises InvalidArgument."""
+    if choices.quantize:
+        raise InvalidArgument("a container loads its own weights: omit --quantize")
+    if not choices.task:
+        if choices.options:
+            raise InvalidArgument("--option is for a container with `--task`: give a program's arguments after `--`")
+        return None
+    if "timeout" in choices.options:
+        raise InvalidArgument("a container has no option timeout: use `idunno config NAME --request-timeout SECONDS`")
+    choices.check_options(*ENGINE_OPTIONS)
+    return _converted(Engine, choices)
+
+
+def _converted(form: type[T], choices: Choices, **fields: object) -> T:
     tasks = [SHORT_TASKS.get(one.strip(), one.strip()) for one in (choices.task or "chat").split(",")]
     try:
-        return msgspec.convert({**choices.options, "addresses": addresses, "tasks": tasks}, Upstream, strict=False)
+        return msgspec.convert({**choices.options, **fields, "tasks": tasks}, form, strict=False)
     except msgspec.ValidationError as error:
         text = str(error).replace("$.", "")
         raise InvalidArgument(text if "own-servers" in text else f"{text}: see `idunno docs openai-api`") from None

@@ -48,6 +48,7 @@ class BuiltInPredictor(Predictor):
     route: str = ""
     """The declared route of a web app, to which its `predict` posts rows."""
     port: int = 0  # as in Signature
+    token_limit: str = ""  # as in Signature
 
 
 def extended(predictor: Predictor) -> BuiltInPredictor:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import traceback
 from collections.abc import Callable, Generator, Iterable
+from contextlib import closing
 from dataclasses import replace
 from itertools import islice
 from typing import Final
@@ -19,7 +20,7 @@ from idunno.inputs.common.rows import Bad
 from idunno.inputs.tensors.feeds import Group
 from idunno.models.openai import PREDICT, STREAM, WAIT, ApiError, Call, Reply, Steps, Wait, status_of
 from idunno.models.signature import Signature
-from idunno.runner.interface.calls import Calls
+from idunno.runner.interface.calls import SLICE_S, Calls
 from idunno.runner.interface.model import CallContext, Model, Rejected, Results
 
 UNAVAILABLE: Final = (429, 502, 503, 504)
@@ -39,6 +40,7 @@ class Rows:
     def __init__(self, model: Model, groups: Iterable[Group], context: CallContext) -> None:
         self._model, self._context = model, context
         self.rows = [group.slice(row, row + 1) for group in groups for row in range(group.count)]
+        self.begun = 0
 
     def stream(self, call: Call) -> Steps:
         """The chunks of the only row."""
@@ -54,7 +56,7 @@ class Rows:
         try:
             while True:
                 for row in islice(waiting, most - len(running)):
-                    running[row] = self._begin(PREDICT, row, call)
+                    running[row], self.begun = self._begin(PREDICT, row, call), row + 1
                 if not running:
                     return replies
                 stepped, waits = list(running.items()), 0
@@ -75,29 +77,11 @@ class Rows:
     def run(self, between: Callable[[], None]) -> Results:
         """As part of a job. `between` is called between the steps, and raises to end the rows.
         Raises ModelFailed."""
-        calls, errors, outputs = Calls(), dict[int, Bad](), list[object]()
-
-        def fail(row: int, error: IdunnoError) -> None:
-            text, status = one_line(str(error)), status_of(error)
-            if status in UNAVAILABLE:
-                raise error
-            errors[row] = Bad(text) if status < 500 else Rejected(text, text)
-
-        def handler(call: Call) -> Steps:
-            replies = yield from self.replies(call, fail)
-            outputs.extend(replies[row].body for row in sorted(replies))
-            return Reply()
-
-        call = calls.open(0, handler, {}, is_live=False)
-        try:
-            while call.ending is None:
+        with closing(JobRows(self)) as rows:
+            while not rows.is_done:
                 between()
-                calls.advance([call])
-        finally:
-            calls.close(0)
-        if call.ending.failure is not None:
-            raise ModelFailed(call.ending.failure.message)
-        return Results({"": outputs}, errors)
+                rows.advance()
+            return rows.results()
 
     def _begin(self, endpoint: str, row: int, call: Call) -> Steps:
         try:
@@ -107,3 +91,43 @@ class Rows:
         except Exception as error:  # an engine's error must fail only this row
             traceback.print_exception(error)
             raise ApiError(f"the model failed: {type(error).__name__}: {error}", 500) from error
+
+
+class JobRows:
+    """Rows that run as part of a job, in the steps that `advance` takes. Close it."""
+
+    def __init__(self, rows: Rows) -> None:
+        self._rows, self._calls = rows, Calls()
+        self._errors, self._outputs = dict[int, Bad](), list[object]()
+        self._call = self._calls.open(0, self._steps, {}, is_live=False)
+
+    @property
+    def has_begun_all(self) -> bool:
+        return self._rows.begun == len(self._rows.rows)
+
+    @property
+    def is_done(self) -> bool:
+        return self._call.ending is not None
+
+    def advance(self, wait_s: float = SLICE_S) -> None:
+        self._calls.advance([self._call], wait_s)
+
+    def results(self) -> Results:
+        """Once it is done. Raises ModelFailed."""
+        if (ending := self._call.ending) is not None and ending.failure is not None:
+            raise ModelFailed(ending.failure.message)
+        return Results({"": self._outputs}, self._errors)
+
+    def close(self) -> None:
+        self._calls.close(0)
+
+    def _steps(self, call: Call) -> Steps:
+        replies = yield from self._rows.replies(call, self._fail)
+        self._outputs = [replies[row].body for row in sorted(replies)]
+        return Reply()
+
+    def _fail(self, row: int, error: IdunnoError) -> None:
+        text, status = one_line(str(error)), status_of(error)
+        if status in UNAVAILABLE:
+            raise error
+        self._errors[row] = Bad(text) if status < 500 else Rejected(text, text)

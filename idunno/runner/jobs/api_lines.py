@@ -26,12 +26,12 @@ from idunno.ipc.calls import Ending
 from idunno.ipc.control import RowCount, Run, TaskResult
 from idunno.models import plans
 from idunno.models.openai import ApiError, Handler
-from idunno.runner.interface.calls import Calls, OpenCall, failed
+from idunno.runner.interface.calls import CALLS_MAX, Calls, OpenCall, failed
 from idunno.runner.jobs.task_output import TaskOutput
 from idunno.runner.jobs.time_slicer import TimeSlicer
 
-OPEN_MAX: Final = 32
-"""Lines at once: enough to fill an engine's slots, or to hide the latency of another server."""
+OPEN_MIN: Final = 32
+"""Lines at once, or two for each that the model works on: enough to keep it busy."""
 HELD_BYTES_MAX: Final = 64 * 1024 * 1024
 """The limit of open lines, and of results that wait for an earlier line."""
 SLICE_S: Final = 0.004
@@ -104,8 +104,8 @@ class LineRunner:
         self._calls, self._open, self._results = Calls(), dict[int, _Line](), dict[int, bytes]()
         self._held_bytes = self._errors = 0
 
-    def run(self, task: Run) -> TaskResult:
-        """Call it once. Raises Cancelled, InvalidArgument."""
+    def run(self, task: Run, concurrency: int = 1) -> TaskResult:
+        """Call it once. `concurrency`: as in Signature. Raises Cancelled, InvalidArgument."""
         row, took_s, rows = task.first, 0.0, _rows(task)
         try:
             with TaskOutput(task.out_path, task.inline) as out, closing(rows):
@@ -113,7 +113,7 @@ class LineRunner:
                     if self._pause():
                         raise Cancelled("the task was cancelled")
                     began_s = time.monotonic()
-                    self._read(rows, task.bad)
+                    self._read(rows, task.bad, min(max(OPEN_MIN, 2 * concurrency), CALLS_MAX))
                     if not self._open and not self._results:
                         raise InvalidArgument(f"the input ends before row {row} of the task")
                     has_results = self._advance()
@@ -131,8 +131,8 @@ class LineRunner:
         timing.measure(int(took_s * 1e6) // count, count)
         return TaskResult(count - self._errors, self._errors, out.size, timing.record(), content=out.content)
 
-    def _read(self, rows: Iterator[tuple[int, bytes]], bad: Mapping[int, str]) -> None:
-        while len(self._open) < OPEN_MAX and self._held_bytes < HELD_BYTES_MAX and (found := next(rows, None)):
+    def _read(self, rows: Iterator[tuple[int, bytes]], bad: Mapping[int, str], open_max: int) -> None:
+        while len(self._open) < open_max and self._held_bytes < HELD_BYTES_MAX and (found := next(rows, None)):
             row, content = found
             line = self._open[row] = _Line("", None, len(content))
             self._held_bytes += line.size

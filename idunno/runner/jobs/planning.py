@@ -77,7 +77,7 @@ def plan_source(
 ) -> RowCount:
     """Plan an open input. `request` has the complete rules. `is_hurried`: as in `check_job`."""
     signature, stored = model.signature, model.policy
-    if signature.kind == WEB and not signature.route:
+    if signature.kind == WEB and not signature.declares_rows:
         raise InvalidArgument(NO_ROUTE)
     rules, chosen = request.rules, options.decode(request.options)
     context = model.context(params=parameters.for_model(signature, chosen.params)[0])

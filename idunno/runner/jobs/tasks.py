@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from contextlib import closing
 
 from msgspec.structs import replace
 
@@ -20,7 +21,6 @@ from idunno.models.plans import Plan
 from idunno.models.signature import Signature, rules_of
 from idunno.runner.batching import merging
 from idunno.runner.batching.batched_model import BatchedModel
-from idunno.runner.batching.joining import join
 from idunno.runner.batching.rejections import ALONE_MAX, is_oom
 from idunno.runner.encoders.blocks import BlockEncoder, Encoder
 from idunno.runner.interface import stepwise, timeouts
@@ -36,6 +36,7 @@ from idunno.runner.interface.model import (
     handler_of,
 )
 from idunno.runner.jobs import api_lines, verdicts
+from idunno.runner.jobs.ahead import Ahead, BegunChunk, Place
 from idunno.runner.jobs.chunks import run_chunk
 from idunno.runner.jobs.field_notes import ConstantOutput
 from idunno.runner.jobs.model_notes import noting
@@ -51,9 +52,14 @@ class Tasks:
     serve online requests, and returns whether the task must end."""
 
     def __init__(
-        self, pause: Callable[[], bool], slicer: TimeSlicer, in_thread: InThread, turns: Turns | None = None
+        self,
+        pause: Callable[[], bool],
+        slicer: TimeSlicer,
+        in_thread: InThread,
+        turns: Turns | None = None,
+        ahead: Ahead | None = None,
     ) -> None:
-        self.turns = turns or Turns()
+        self.turns, self.ahead = turns or Turns(), ahead or Ahead()
         self.pause, self.slicer, self.in_thread = pause, slicer, in_thread
         self.sources, self.chunk_size = Sources(in_thread), TaskChunkSize()
         self.verdict: tuple[str, BatchPolicy] | None = None  # an input, and what its tasks have found
@@ -79,14 +85,19 @@ class Tasks:
         chosen = options.decode(task.options)
         if api := chosen.api:
             handler, step_s = handler_of(model, api, model.context()), timeouts.call_s(model.signature)
-            return api_lines.LineRunner(handler, step_s, self.pause, self.slicer, self.in_thread).run(task)
+            lines = api_lines.LineRunner(handler, step_s, self.pause, self.slicer, self.in_thread)
+            return lines.run(task, model.signature.concurrency)
+        encoder = BlockEncoder(columnar=chosen.columnar, typed=chosen.typed)
+        return self.open(model, task, None if task.only_timed else observer).run(encoder)
+
+    def open(self, model: BatchedModel, task: Run, observer: Observer | None = None) -> Task:
+        """Raises InvalidArgument, OSError."""
         if task.rules and task.rules != rules_of(model.signature):
             raise InvalidArgument("the model's input signature changed while the job was running: submit the job again")
         if not 0 <= task.first < task.last:
             raise InvalidArgument(f"a task has at least one row, not [{task.first}, {task.last})")
         source = self.sources.open(task, model.signature, task.rules, plans.decode(task.plan))
-        encoder = BlockEncoder(columnar=chosen.columnar, typed=chosen.typed)
-        return Task(self, model, task, source, None if task.only_timed else observer).run(encoder)
+        return Task(self, model, task, source, observer)
 
 
 class Task:
@@ -155,6 +166,7 @@ class Task:
 
     def _pause(self) -> None:
         if self._tasks.pause():
+            self._tasks.ahead.cancel()
             raise Cancelled("the task was cancelled")
 
     def _run_next(self, first: int) -> tuple[int, Chunk, Results]:
@@ -163,11 +175,19 @@ class Task:
         if (known_error := task.bad.get(first)) is not None:
             chunk = read_chunk(self._source, first, first + 1, self._budget)
             return 1, chunk, Results({}, {0: Rejected(known_error, known_error)})
-        last = min([first + self._chunk_rows(task.last - first), task.last, *(i for i in task.bad if i > first)])
-        chunk, began_s = read_chunk(self._source, first, last, self._budget), time.perf_counter()
-        found = self._run_in_steps(chunk) if self._model.signature.stepwise else self._run_chunk(chunk)
+        if self._model.signature.stepwise:
+            begun = self._tasks.ahead.take(self._place(first)) or self._begin(first)
+            chunk, began_s = begun.chunk, time.perf_counter()
+            found = self._run_in_steps(begun)
+        else:
+            chunk, began_s = read_chunk(self._source, first, self._chunk_end(first), self._budget), time.perf_counter()
+            found = self._run_chunk(chunk)
         self._model_s = time.perf_counter() - began_s
         return len(chunk.ids), chunk, found
+
+    def _chunk_end(self, first: int) -> int:
+        task = self._task
+        return min([first + self._chunk_rows(task.last - first), task.last, *(i for i in task.bad if i > first)])
 
     def _chunk_rows(self, left: int) -> int:
         policy = self.context.policy
@@ -190,14 +210,43 @@ class Task:
             self._keep(found.policy)
         return found
 
-    def _run_in_steps(self, chunk: Chunk) -> Results:
-        def between() -> None:
-            self._tasks.slicer.on_chunk(SLICE_S, time.monotonic())
-            self._pause()
+    def _place(self, first: int) -> Place:
+        return Place(self._task.path, self._task.options, self._task.plan, range(first, self._chunk_end(first)))
 
+    def _begin(self, first: int) -> BegunChunk:
+        place = self._place(first)
+        chunk = read_chunk(self._source, first, place.rows.stop, self._budget)
         groups, bad = self._tasks.in_thread(lambda: feeds(chunk, self._model.signature))
-        found = stepwise.Rows(self._model, groups, self.context).run(between)
-        return join([([position for group in groups for position in group.indices], found)], errors=bad)
+        rows = stepwise.JobRows(stepwise.Rows(self._model, groups, self.context))
+        return BegunChunk(place, chunk, rows, [position for group in groups for position in group.indices], bad)
+
+    def _run_in_steps(self, begun: BegunChunk) -> Results:
+        ahead, may_look_ahead = self._tasks.ahead, self._model.signature.is_engine
+        with closing(begun.rows) as rows:
+            while not rows.is_done:
+                self._tasks.slicer.on_chunk(SLICE_S, time.monotonic())
+                self._pause()
+                if ahead.begun is not None:
+                    ahead.begun.rows.advance(0.0)
+                elif may_look_ahead and rows.has_begun_all:
+                    may_look_ahead = self._look_ahead(begun.place.rows.start + len(begun.chunk.ids))
+                rows.advance()
+            return begun.results()
+
+    def _look_ahead(self, following: int) -> bool:
+        """Begin the chunk at this row, or else the upcoming task's first. Returns whether another
+        attempt may succeed."""
+        ahead, task = self._tasks.ahead, self._task
+        if task.bad:  # the search for a row that kills the process must run no others
+            return False
+        try:
+            if following < task.last:
+                ahead.begun = self._begin(following)
+            elif (upcoming := ahead.take_upcoming()) is not None and _start_of(upcoming) != _start_of(task):
+                ahead.begun = self._tasks.open(self._model, upcoming)._begin(upcoming.first)
+        except (IdunnoError, OSError):  # that chunk reports it when its turn comes
+            return False
+        return True
 
     def _run_whole(self) -> tuple[int, Chunk, Results]:
         """All rows of the task in one call. Raises BatchRejected."""
@@ -271,6 +320,10 @@ class Task:
             raise RowsInteract
         else:
             self._tasks.verdict = self._task.path, found
+
+
+def _start_of(task: Run) -> tuple[str, bytes, int]:
+    return task.path, task.options, task.first
 
 
 def _columns(chunk: Chunk, plan: Plan, signature: Signature) -> int:

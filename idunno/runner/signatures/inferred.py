@@ -60,8 +60,12 @@ def infer_signature(kind: str, model: PredictorModel, setup: Setup) -> Signature
         route=predictor.route,
         port=predictor.port,
         path_words=path_words(setup.folder) if kind == WEB else (),
+        token_limit=predictor.token_limit,
     )
-    signature = with_endpoints(signature, predictor.handlers, setup.watchdog, may_probe=not setup.has_effects)
+    may_probe = signature.has_container or not setup.has_effects
+    signature = with_endpoints(signature, predictor.handlers, setup.watchdog, may_probe=may_probe)
+    if signature.is_engine:  # it batches requests itself, and a second one would need its own weights
+        signature = replace(signature, processes=signature.processes or 1)
     signature = _with_databases(signature, setup.folder)
     if setup.has_effects:
         return validate_labels(_with_effects(signature))
@@ -111,7 +115,7 @@ def _with_effects(signature: Signature) -> Signature:
         why = "code with a network or volume is not checked; if its rows are independent, set `batch = true` in model.toml"
         policy = policy.decide(Mode.ALONE, Reason.OTHER, why)
     repeats = "it has a network or volume, and a row may run more than once, as after a failure: make what it writes idempotent"
-    warnings = [repeats] if signature.kind != WEB or signature.route else []  # else it takes no rows
+    warnings = [repeats] if signature.kind != WEB or signature.route else []  # else no row has effects
     return replace(signature.with_batching(policy), warnings=(*signature.warnings, *warnings))
 
 

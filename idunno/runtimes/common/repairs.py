@@ -23,7 +23,8 @@ REPAIRS_MAX: Final = 20
 EFFORTS: Final = ("minimal", "low", "medium", "high", "xhigh", "max")
 _EFFORT: Final = "reasoning_effort"
 _VARIABLES: Final = "chat_template_kwargs"
-_LIMITS: Final = ("max_completion_tokens", "max_tokens")
+NEW_LIMIT: Final = "max_completion_tokens"
+OLD_LIMIT: Final = "max_tokens"
 
 # In lower case, the words of vLLM, SGLang, Ollama, llama.cpp and text-generation-inference.
 _OF_TEMPLATE: Final = re.compile(r"jinja|\btemplate\b|while executing \w+ at line|must alternate")
@@ -184,7 +185,7 @@ class ChatRequest:
         return _Repair(self.body | {"messages": rewrite.apply(self.body["messages"])}, rewrite.note, rewrite.note)
 
     def _lower_limits(self, words: str) -> Iterator[_Repair]:
-        limits = {name: self.body[name] for name in _LIMITS if type(self.body.get(name)) is int}
+        limits = {name: self.body[name] for name in (NEW_LIMIT, OLD_LIMIT) if type(self.body.get(name)) is int}
         context, prompt = _CONTEXT.search(words), _PROMPT.search(words)
         room = int(context[1]) - int(prompt[1]) if context and prompt else None
         if not limits or not _OF_LIMIT.search(words) or (room is not None and room < 1):

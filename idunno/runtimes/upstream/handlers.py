@@ -1,7 +1,8 @@
 # Passes a request of the OpenAI API on to a server, and its response back.
 #
-# Rule 1: only the model's name changes, in both directions. The server judges all other fields.
-#         But a chat is repaired if it is refused, and its response is held against it.
+# Rule 1: only the model's name changes, in both directions, and the name of the limit of tokens.
+#         The server judges all other fields. But a chat is repaired if it is refused, and its
+#         response is held against it.
 # Rule 2: a stream's usage is always requested, to count tokens. Only a client that has asked for it
 #         gets it.
 from __future__ import annotations
@@ -12,15 +13,26 @@ import os
 import re
 import struct
 from contextlib import closing
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from idunno.ipc.prompts import prefixes_of
-from idunno.models.openai import CHAT, EMBEDDINGS, TRANSCRIPTIONS, ApiError, Call, Reply, Steps, refuse_token_ids
+from idunno.models.openai import (
+    CHAT,
+    COMPLETIONS,
+    EMBEDDINGS,
+    TRANSCRIPTIONS,
+    ApiError,
+    Call,
+    Reply,
+    Steps,
+    refuse_token_ids,
+)
 from idunno.runtimes.common.demands import Demands, with_allowed_tools
-from idunno.runtimes.common.repairs import ChatRequest
+from idunno.runtimes.common.repairs import NEW_LIMIT, OLD_LIMIT, ChatRequest
 from idunno.runtimes.upstream.relay import Relay, Request
+from idunno.runtimes.upstream.responses import BROKEN
 
 SUFFIXES: Final = {b"RIFF": "wav", b"fLaC": "flac", b"OggS": "ogg", b"\x1aE\xdf\xa3": "webm", b"ftyp": "m4a"}
 """By the first or second four bytes of a file; others count as mp3. Some servers read its name."""
@@ -35,9 +47,27 @@ class _Streaming(msgspec.Struct):
     stream_options: _StreamOptions | None = None
 
 
-def handle(relay: Relay, model: str, endpoint: str, call: Call) -> Steps:
-    """`model`: its name on the servers."""
-    return _chat(relay, model, call) if endpoint == CHAT else _exchange(relay, model, endpoint, call)
+class Served(NamedTuple):
+    """What the check of the servers has found."""
+
+    model: str  # its name there
+    token_limit: str = ""  # as in Signature
+
+
+def handle(relay: Relay, served: Served, endpoint: str, call: Call) -> Steps:
+    if endpoint == CHAT:
+        return _chat(relay, served.model, _with_limit_in(served.token_limit or OLD_LIMIT, call))
+    if endpoint == COMPLETIONS:
+        call = _with_limit_in(OLD_LIMIT, call)
+    return _exchange(relay, served.model, endpoint, call)
+
+
+def _with_limit_in(field: str, call: Call) -> Call:
+    """Ollama ignores the new name, so only one is sent. Of two, the new one wins, as in vLLM."""
+    if (limit := call.body.get(NEW_LIMIT, call.body.get(OLD_LIMIT))) is None:
+        return call
+    others = {name: value for name, value in call.body.items() if name not in (NEW_LIMIT, OLD_LIMIT)}
+    return dataclasses.replace(call, body=others | {field: limit})
 
 
 def _chat(relay: Relay, model: str, call: Call) -> Steps:
@@ -76,8 +106,7 @@ def _exchange(relay: Relay, model: str, endpoint: str, call: Call) -> Steps:
         body, usage = renamed(body), body.get("usage")
         if endpoint == EMBEDDINGS and call.body.get("encoding_format") == "base64":
             _pack_vectors(body)
-    prompt = _count(usage, "prompt_tokens", "input_tokens", "total_tokens")
-    return Reply(body, "", prompt, _count(usage, "completion_tokens", "output_tokens"))
+    return Reply(body, "", _count(usage, "prompt_tokens", "input_tokens", "total_tokens"), generated_tokens(usage))
 
 
 def request_for(model: str, endpoint: str, call: Call) -> Request:
@@ -120,7 +149,12 @@ def _pack_vectors(body: dict[str, Any]) -> None:
             if isinstance(vector := one["embedding"], list):
                 one["embedding"] = base64.b64encode(struct.pack(f"<{len(vector)}f", *vector)).decode()
     except (KeyError, TypeError, OverflowError, struct.error):
-        raise ApiError("the server's response is not a list of vectors", 502, code="upstream_failed") from None
+        raise ApiError("the server's response is not a list of vectors", 502, code=BROKEN) from None
+
+
+def generated_tokens(usage: object) -> int:
+    """0 if the server does not say."""
+    return _count(usage, "completion_tokens", "output_tokens")
 
 
 def _count(usage: object, *names: str) -> int:

@@ -4,27 +4,53 @@
 #         The signature keeps the model's name, in case a server gets another model.
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 import os
 import ssl
+import threading
+from collections.abc import Callable
 from functools import partial
 
 from idunno.base.errors import ModelFailed
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.kinds.upstream import CA_VARIABLE, FILE, PREFIX, TASKS, Upstream, decode, read_address
-from idunno.runtimes.upstream.check import checked_model
-from idunno.runtimes.upstream.handlers import handle
+from idunno.models.openai import Call, Steps
+from idunno.runner.adapters.built_in import BuiltInPredictor, extended
+from idunno.runtimes.upstream.check import checked
+from idunno.runtimes.upstream.handlers import Served, handle
 from idunno.runtimes.upstream.relay import Relay
 from idunno.runtimes.upstream.rows import predictor
 
 
 def load(setup: Setup) -> Predictor:
-    upstream = decode((setup.folder / FILE).read_bytes())
-    relay = Relay(upstream, os.environ[upstream.key_env] if upstream.key_env else "", _tls(upstream))
-    model = checked_model(relay, upstream) if setup.signature is None else setup.signature.source.removeprefix(PREFIX)
-    handlers = {api: partial(handle, relay, model, api) for task in upstream.tasks for api in TASKS[task]}
-    rows = predictor(relay, model, handlers, upstream.batch_requests * len(upstream.addresses))
-    return dataclasses.replace(rows, task=upstream.tasks[0], handlers=handlers, source=PREFIX + model)
+    upstream, loop = decode((setup.folder / FILE).read_bytes()), asyncio.new_event_loop()
+    threading.Thread(target=loop.run_forever, name="servers", daemon=True).start()
+    relay = Relay(upstream, os.environ[upstream.key_env] if upstream.key_env else "", loop, _tls(upstream))
+    if (stored := setup.signature) is None:
+        served = checked(relay, upstream)
+    else:
+        served = Served(stored.source.removeprefix(PREFIX), stored.token_limit)
+    return relayed(relay, upstream, served)
+
+
+def relayed(
+    relay: Relay, upstream: Upstream, served: Served, watch: Callable[[Call, Steps], Steps] = lambda call, steps: steps
+) -> BuiltInPredictor:
+    """`watch` wraps the steps of each call."""
+
+    def open_call(endpoint: str, call: Call) -> Steps:
+        return watch(call, handle(relay, served, endpoint, call))
+
+    handlers = {api: partial(open_call, api) for task in upstream.tasks for api in TASKS[task]}
+    rows = predictor(relay, served.model, handlers, upstream.batch_requests * len(upstream.addresses))
+    return dataclasses.replace(
+        extended(rows),
+        task=upstream.tasks[0],
+        handlers=handlers,
+        source=PREFIX + served.model,
+        token_limit=served.token_limit,
+    )
 
 
 def _tls(upstream: Upstream) -> ssl.SSLContext | None:

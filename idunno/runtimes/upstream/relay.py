@@ -1,4 +1,4 @@
-# Sends requests to the servers. An event loop in a thread of its own does the waiting.
+# Sends requests to the servers. An event loop in another thread does the waiting.
 #
 # Rule 1: a request goes to the next server if this one is at fault and no event has arrived. After
 #         a timeout it does not, because the server may still be computing it.
@@ -8,10 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-import threading
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Sequence
 from concurrent.futures import Future
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
@@ -21,7 +20,7 @@ from idunno.models.openai import WAIT, ApiError, Call, Wait
 from idunno.runtimes.common.repairs import is_refusal
 from idunno.runtimes.upstream.balance import Balance
 from idunno.runtimes.upstream.connections import Broken, Connection, Connections, Silent
-from idunno.runtimes.upstream.responses import Events, Reader, is_last_chunk
+from idunno.runtimes.upstream.responses import BROKEN, Events, Reader, is_last_chunk
 
 RESPONSE_BYTES_MAX: Final = 128 * 1024 * 1024
 """2,048 vectors of 2,048 numbers have 90 MB."""
@@ -49,14 +48,19 @@ class Request(NamedTuple):
 
 
 class Relay:
-    def __init__(self, upstream: Upstream, key: str, tls: ssl.SSLContext | None) -> None:
+    """`loop` runs in another thread."""
+
+    def __init__(
+        self, upstream: Upstream, key: str, loop: asyncio.AbstractEventLoop, tls: ssl.SSLContext | None = None
+    ) -> None:
         addresses = list(map(read_address, upstream.addresses))
         self._servers = [Connections(one, key, tls, upstream.timeout) for one in addresses]
         self._reader, self._balance = Reader(key, addresses), Balance(len(addresses))
         self._batch_requests, self._open = upstream.batch_requests, {True: 0, False: 0}  # by `is_live`
         self._queue, self._ended = asyncio.Lock(), asyncio.Event()
-        self._loop = asyncio.new_event_loop()
-        threading.Thread(target=self._loop.run_forever, name="servers", daemon=True).start()
+        self._loop = loop
+        self.on_broken: Callable[[], Awaitable[None]] | None = None
+        """Awaited before a broken connection fails a request. It may end this process instead."""
 
     def name(self, server: int) -> str:
         return f"server {server + 1} of {len(self._servers)}" if len(self._servers) > 1 else "the server"
@@ -81,9 +85,9 @@ class Relay:
         finally:
             result.cancel()
 
-    def wait_for(self, request: Request, timeout_s: float) -> Body:
-        """The response to a request that is no stream. Raises ApiError."""
-        result = self._start(self._send(request, _ignore, is_live=True))
+    def wait_for(self, requests: Sequence[Request], timeout_s: float) -> list[Body]:
+        """The responses to requests that are no streams. Raises ApiError."""
+        result = self._start(self._send_all(requests))
         try:
             return result.result(timeout_s)
         except TimeoutError:
@@ -122,6 +126,20 @@ class Relay:
         finally:
             self._open[is_live] -= 1
             self._ended.set()
+
+    async def _send_all(self, requests: Sequence[Request]) -> list[Body]:
+        room = asyncio.Semaphore(self._batch_requests * len(self._servers))
+
+        async def send(request: Request) -> Body:
+            async with room:
+                return await self._send(request, _ignore, is_live=True)
+
+        tasks = [asyncio.create_task(send(request)) for request in requests]
+        try:
+            return await asyncio.gather(*tasks)
+        finally:
+            for task in tasks:
+                task.cancel()
 
     async def _send(self, request: Request, emit: Emit, *, is_live: bool) -> Body:
         has_begun = False
@@ -172,7 +190,9 @@ class Relay:
         except Silent as error:
             raise ApiError(f"{name} {error}", 504, code="upstream_timeout") from None
         except Broken as error:
-            raise ApiError(f"{name} {error}", 502, code="upstream_failed") from None
+            if self.on_broken is not None:
+                await self.on_broken()
+            raise ApiError(f"{name} {error}", 502, code=BROKEN) from None
 
     async def _stream(self, name: str, response: Connection, emit: Emit) -> None:
         events, part = Events(), b"."

@@ -17,6 +17,9 @@ from idunno.models.openai import ApiError
 from idunno.runtimes.upstream.connections import Broken
 
 EVENT_BYTES_MAX: Final = 1024 * 1024
+BROKEN: Final = "upstream_failed"
+KEY_REFUSED: Final = "upstream_refused"
+"""These two are codes of errors."""
 _lines: Final = re.compile(rb"\r\n|\n|\r").split
 
 
@@ -83,11 +86,9 @@ class Reader:
             status = code if type(code := fields.get("code")) is int and 400 <= code <= 599 else 502
         if status in (401, 403, 407):  # the body may quote a part of the key
             advice = "check the variable that key_env names" if self._key else "name one with --option key_env=VARIABLE"
-            return ApiError(f"{server} refuses idunno's key ({status}): {advice}", 502, code="upstream_refused")
+            return ApiError(f"{server} refuses idunno's key ({status}): {advice}", 502, code=KEY_REFUSED)
         if not 400 <= status <= 599:
-            return ApiError(
-                f"{server} responded with {status}: redirects are not followed", 502, code="upstream_failed"
-            )
+            return ApiError(f"{server} responded with {status}: redirects are not followed", 502, code=BROKEN)
         message = self._first(fields, "message", "error", "detail") or "it gives no reason"
         message = f"{server} responded with {status}: {message}"
         code, param = self._first(fields, "code", "type"), self._first(fields, "param")

@@ -3,8 +3,7 @@
 # Rule 1: a call ends before the model's timeout, which would end all requests of the process.
 from __future__ import annotations
 
-import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -38,6 +37,11 @@ class _Vector(msgspec.Struct):
 class _Vectors(msgspec.Struct):
     data: list[_Vector]
 
+    def rows(self, count: int) -> list[list[float]]:
+        if len(self.data) != count:
+            raise ModelFailed(f"the server sent {len(self.data)} vectors for {count} texts")
+        return [one.embedding for one in sorted(self.data, key=lambda one: one.index)]
+
 
 class _Score(msgspec.Struct):
     relevance_score: float
@@ -51,29 +55,23 @@ def predictor(relay: Relay, model: str, handlers: Mapping[str, Handler], concurr
     """For the first endpoint. `concurrency`: how many rows of a job the servers get at once."""
     endpoint = next(iter(handlers))
 
-    def ask(form: type[T], body: dict[str, Any], ends_s: float) -> T:
+    def ask(form: type[T], bodies: Iterable[dict[str, Any]]) -> list[T]:
+        requests = [request_for(model, endpoint, Call(body)) for body in bodies]
         try:
-            return msgspec.convert(
-                relay.wait_for(request_for(model, endpoint, Call(body)), ends_s - time.monotonic()), form
-            )
+            return [msgspec.convert(response, form) for response in relay.wait_for(requests, WAIT_S)]
         except msgspec.ValidationError as error:
             raise ModelFailed(f"the server's response is not one of /{endpoint}: {error}") from None
 
-    def embed(texts: Sequence[str], ends_s: float) -> list[list[float]]:
-        found = ask(_Vectors, {"input": list(texts), "encoding_format": "float"}, ends_s).data
-        if len(found) != len(texts):
-            raise ModelFailed(f"the server sent {len(found)} vectors for {len(texts)} texts")
-        return [one.embedding for one in sorted(found, key=lambda one: one.index)]
-
     def vectors(texts: Sequence[str]) -> Any:
-        ends_s = time.monotonic() + WAIT_S
-        parts = (texts[at : at + TEXTS_MAX] for at in range(0, len(texts), TEXTS_MAX))
-        return np.array([vector for part in parts for vector in embed(part, ends_s)], np.float32)
+        parts = [list(texts[at : at + TEXTS_MAX]) for at in range(0, len(texts), TEXTS_MAX)]
+        found = ask(_Vectors, ({"input": part, "encoding_format": "float"} for part in parts))
+        return np.array(
+            [row for one, part in zip(found, parts, strict=True) for row in one.rows(len(part))], np.float32
+        )
 
     def scores(batch: Mapping[str, Any]) -> Any:
-        ends_s = time.monotonic() + WAIT_S
         pairs = zip(batch["query"], batch["document"], strict=True)
-        found = (ask(_Scores, {"query": str(query), "documents": [str(text)]}, ends_s) for query, text in pairs)
+        found = ask(_Scores, ({"query": str(query), "documents": [str(text)]} for query, text in pairs))
         return np.array([one.results[0].relevance_score for one in found], np.float32)
 
     if endpoint in GENERATING:

@@ -256,6 +256,10 @@ class ChildRunner:
         result = await self._call(await self._shared(own), TaskResult, "finish a task", timeout_s)
         return await self._take_result(request, result)
 
+    def announce(self, upcoming: Run) -> None:
+        if self.alive and not self._stdin.is_closing():
+            self._stdin.write(control.encode(control.Upcoming(upcoming)))
+
     async def run_in_turns(self, request: Run, next_turn: NextTurn, *, timeout_s: float) -> TaskResult:
         now_s = asyncio.get_running_loop().time
         step: Request = await self._shared(replace(request, out_path=self._files.output, threads=self.task_threads))

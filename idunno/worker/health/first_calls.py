@@ -94,7 +94,7 @@ def _may_replay(record: ModelRecord, signature: Signature | None) -> bool:
     """Rows must have no effects, and end soon."""
     if signature is None or signature.stepwise:
         return False
-    return bool(signature.route) or not ports_of(record)
+    return signature.declares_rows or not ports_of(record)
 
 
 def _now_ms() -> int:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, suppress
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from typing import Final, Protocol, TypeAlias
 
 from msgspec.structs import replace
@@ -19,7 +19,7 @@ from idunno.scheduler.core.common.messages import PlanDone
 from idunno.worker.core.task_groups import grouped_with
 from idunno.worker.tasks.first_outputs import note_on_outputs
 from idunno.worker.tasks.session import InputFile, ModelSession, open_session
-from idunno.worker.tasks.state import TaskState
+from idunno.worker.tasks.state import TaskState, is_engine
 
 INLINE_BYTES_MAX: Final = 96 * 1024
 """An output up to this size is returned through the pipe, which saves a millisecond; from 250 KB a
@@ -124,6 +124,10 @@ class OneModel:
         state, lease = self._state, self._lease
         if not lease.poison:
             state.group = (lease.job, self._host.key, file.path)  # a large input has a file for each stretch
+        request = file.request(self.reader_counts()[0], range(lease.first, lease.last), self._out_path)
+        if self._looks_ahead:
+            state.upcoming = request
+            self._announce_next()
         async with state.slot(self._host):
             if state.group_result is not None:
                 self._host.cost.record(state.group_result.timing)
@@ -131,14 +135,38 @@ class OneModel:
             async with self._session(plans.decode(lease.plan).one_call) as session:
                 others = self._companions() if state.group else []
                 more = [(other.lease.first, other.lease.last) for other in others]
-                request = file.request(self.reader_counts()[0], range(lease.first, lease.last), self._out_path)
                 request = replace(request, inline=INLINE_BYTES_MAX, more=more, has_neighbours=state.has_neighbours)
-                result = await session.run(request, file.row_s)
+                with self._hearing_of_next(session):
+                    result = await session.run(request, file.row_s)
                 for other, own in zip(others, result.more, strict=False):
                     is_complete = own.done + own.errors == other.lease.last - other.lease.first
                     if is_complete and own.signature is None and not own.short:
                         other.group_result = own
                 return result
+
+    @property
+    def _looks_ahead(self) -> bool:
+        """Whether its process begins the next task's rows beside this one's last."""
+        return is_engine(self._host) and self._host.is_stepwise and not (self._api or self._lease.poison)
+
+    @contextmanager
+    def _hearing_of_next(self, session: ModelSession) -> Iterator[None]:
+        if self._looks_ahead:
+            self._state.announce = session.announce
+            self._announce_next()
+        try:
+            yield
+        finally:
+            self._state.announce = None
+
+    def _announce_next(self) -> None:
+        """Pair the model's oldest waiting task with its oldest running one."""
+        tasks = [one for one in self._state.context.all_tasks() if one.ticket.model == self._host.key]
+        waiting = next((one for one in tasks if one.upcoming and one.phase == "queued"), None)
+        running = next((one for one in tasks if one.announce), None)
+        if waiting and waiting.upcoming and running and running.announce:
+            running.announce(waiting.upcoming)
+            running.announce = waiting.upcoming = None
 
     def _companions(self) -> list[TaskState]:
         """The waiting tasks that run in this one's request."""

@@ -76,6 +76,10 @@ class ModelSession:
                     raise
                 request = replace(request, crashes=request.crashes + 1)
 
+    def announce(self, upcoming: Run) -> None:
+        if self._processes.runner is not None:
+            self._processes.runner.announce(upcoming)
+
     async def time(self, request: Run) -> TaskResult:
         """Run rows only to measure them."""
         runner, request = await self._processes.living(), replace(request, only_timed=True)

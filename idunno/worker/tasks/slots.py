@@ -3,8 +3,8 @@
 # Rule 1: Planning goes first, because a new job has no tasks until it is planned. One job at a time
 #         is planned without taking a slot.
 # Rule 2: Models alternate, so a single task does not wait for all the short tasks of a large job.
-# Rule 3: The tasks of a model with a single process queue for it first. They would hold slots only
-#         to wait, for minutes if the model generates text.
+# Rule 3: The tasks of a model with a fixed number of processes queue for these first. They would
+#         hold slots only to wait, for minutes if the model generates text.
 # Rule 4: A split queues again after each turn. In rule 2, all splits count as one model, and
 #         core/split_shares.py orders them.
 # Rule 5: A paused split keeps its process. So no other task of its model begins before it goes on,
@@ -57,15 +57,15 @@ class Slots:
         self._is_planning = False  # without a slot
         self._last_turn: dict[Key, int] = {}  # the value of `_turns` when a task of the model last began
         self._turns = 0
-        self._processes: WeakValueDictionary[Key, Slots] = WeakValueDictionary()  # while tasks use them
+        self._processes: WeakValueDictionary[tuple[Key, int], Slots] = WeakValueDictionary()  # while in use
 
     @asynccontextmanager
     async def acquire(
-        self, model: Key, *, is_plan: bool, has_one_process: bool = False, split: HeldSplit | None = None
+        self, model: Key, *, is_plan: bool, processes: int = 0, split: HeldSplit | None = None
     ) -> AsyncIterator[Ticket]:
-        """Wait for a slot, and hold it."""
-        if has_one_process:
-            process = self._processes.setdefault(model, Slots(1))
+        """Wait for a slot, and hold it. `processes`: the model's, if their number is fixed."""
+        if processes:
+            process = self._processes.setdefault((model, processes), Slots(processes))
             async with (
                 process._slot(Ticket(model, is_plan)),
                 self.acquire(model, is_plan=is_plan, split=split) as ticket,

@@ -12,7 +12,7 @@ import msgspec
 from idunno.base.disk import Buffer, Disk
 from idunno.base.errors import NotReady
 from idunno.base.ids import NodeId
-from idunno.ipc.control import TaskResult
+from idunno.ipc.control import Run, TaskResult
 from idunno.scheduler.core.common.messages import Lease
 from idunno.scheduler.core.dispatch.queues import PLAN
 from idunno.sdfs.client.file_client import FileClient
@@ -69,6 +69,10 @@ class TaskContext(msgspec.Struct, frozen=True, kw_only=True):
     back_off: Callable[[], None]  # called when this worker itself failed, not the model or the input
 
 
+def is_engine(host: ModelHost) -> bool:
+    return host.signature is not None and host.signature.is_engine
+
+
 class TaskState:
     """The progress of one lease. `cost_us`: how long such tasks take to compute; 0: not known."""
 
@@ -90,6 +94,8 @@ class TaskState:
         self.has_file = True  # an output file may exist, and must be removed
         self.group: tuple[object, ...] = ()  # equal for tasks that may run in one request
         self.group_result: TaskResult | None = None  # its result, if it ran in another task's request
+        self.upcoming: Run | None = None  # its request to an engine, until a process has heard of it
+        self.announce: Callable[[Run], None] | None = None  # set while it has a process that could hear of the next
 
     def step(self, event: str) -> None:
         """End the present phase, and record its time."""
@@ -125,9 +131,8 @@ class TaskState:
     async def slot(self, host: ModelHost) -> AsyncIterator[None]:
         """Hold the model, and then a slot: others may compute while the model is loaded."""
         split = None if self.turns is None else self.turns.split
-        slot = self.context.slots.acquire(
-            host.key, is_plan=self.is_plan, has_one_process=host.has_one_process, split=split
-        )
+        processes = host.processes_max if host.has_one_process or is_engine(host) else 0
+        slot = self.context.slots.acquire(host.key, is_plan=self.is_plan, processes=processes, split=split)
         async with host.awake(), slot as self.ticket:
             if self.phase == "queued":
                 self.step("slot")

@@ -14,7 +14,7 @@ from idunno.models.hosted.access import PORTS_MAX, PORTS_VARIABLE, Access
 from idunno.models.hosted.needs import Needs
 from idunno.node.gateway.sockets import listen
 from idunno.runner.interface.network_errors import network_hint
-from idunno.runner.main import _where_it_recurs
+from idunno.runner.load_failures import where_it_recurs
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.environments.granted_network import GrantedNetwork
 from tests.support.state_machine import ADMIN, ALICE, SYSTEM, machine_from, snapshot_of, user
@@ -129,4 +129,4 @@ def test_a_refused_connection_names_the_option_for_its_port(monkeypatch, granted
 def test_a_load_that_lacks_the_network_is_not_tried_again(cause, where):
     error = ModelFailed("the model cannot be loaded")
     error.__cause__ = cause
-    assert _where_it_recurs(error, Load("/model", "web", 1)) == where
+    assert where_it_recurs(error, Load("/model", "web", 1)) == where

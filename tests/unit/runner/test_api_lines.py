@@ -68,9 +68,9 @@ def test_lines_are_open_together_and_results_keep_their_order(run):
 
     def handler(call):
         wakes.append(call.wake)
-        if len(wakes) < api_lines.OPEN_MAX:
+        if len(wakes) < api_lines.OPEN_MIN:
             yield WAIT
-        elif len(wakes) == api_lines.OPEN_MAX:
+        elif len(wakes) == api_lines.OPEN_MIN:
             threading.Thread(target=lambda: [wake() for wake in wakes[::-1]]).start()
         return Reply(call.body)
 

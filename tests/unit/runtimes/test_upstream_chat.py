@@ -174,8 +174,8 @@ def test_a_refused_conversation_is_rewritten(chat, sent, why, meant):
 @pytest.mark.parametrize("name", ["max_tokens", "max_completion_tokens"])
 @pytest.mark.sampled
 def test_a_limit_beyond_the_free_context_is_lowered(chat, why, limit, name):
-    got = chat(**{name: 900}, refuses=lambda body: body.get(name, 0) > 750 and why)
-    assert ([body.get(name) for body in got.sent], bool(got.note)) == ([900, limit], True)
+    got = chat(**{name: 900}, refuses=lambda body: body.get("max_tokens", 0) > 750 and why)
+    assert ([body.get("max_tokens") for body in got.sent], bool(got.note)) == ([900, limit], True)
 
 
 @pytest.mark.parametrize(

@@ -303,7 +303,7 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def may_replay(self) -> bool:
         """Whether it may get a copy of a request that another version answers."""
-        return not self.has_network or (self.signature is not None and bool(self.signature.route))
+        return not self.has_network or (self.signature is not None and self.signature.declares_rows)
 
     @property
     def is_stepwise(self) -> bool:

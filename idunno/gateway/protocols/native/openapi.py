@@ -259,7 +259,7 @@ def describe(routes: Iterable[HttpRoute], served: Mapping[str, Served], *, needs
     for name, one in served.items():
         if one.is_web_app:
             paths[f"/web/{name}/{{path}}"] = {method: _web_operation(name, method) for method in ("get", "post")}
-        if not one.is_web_app or (one.signature is not None and one.signature.route):
+        if not one.is_web_app or (one.signature is not None and one.signature.declares_rows):
             paths[f"/models/{quote(name, safe='')}"] = {"post": _prediction(name, one)}
     for route in routes:
         paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, served)

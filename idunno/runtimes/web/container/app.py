@@ -8,6 +8,7 @@ import signal
 import sys
 import threading
 import time
+from contextlib import suppress
 from typing import Final
 
 from idunno.ipc.spawn import ending
@@ -21,7 +22,7 @@ from idunno.runner.interface.container import AppContainer
 from idunno.runner.interface.web import Receive, Send
 from idunno.runner.stop.ending import ENDING
 from idunno.runtimes.web.common.running import RunningApp
-from idunno.runtimes.web.container.connection import Address
+from idunno.runtimes.web.container.connection import Address, Broken
 from idunno.runtimes.web.container.exchange import EXCHANGES, Server
 from idunno.runtimes.web.container.headers import is_for_debugger
 from idunno.runtimes.web.container.pool import Pool
@@ -64,6 +65,11 @@ class ContainerApp(RunningApp):
         exchange = EXCHANGES[request.tunnel](self._server, request, receive, send)
         async with self._room:
             await exchange.run()
+
+    async def await_survival(self) -> None:
+        """After a broken connection: return if the server lives, or once it listens again."""
+        with suppress(Broken):  # the caller reports its own error
+            await self._server.pool.has_survived()
 
     def cpu_s(self) -> float:
         return time.process_time() + self._cpu.read(self._container.cpu_s(), time.monotonic())

@@ -1,4 +1,4 @@
-"""Starts a version's container, and makes a model of its declared route."""
+"""Starts a version's container, and makes a model of its declared route or its task."""
 
 from __future__ import annotations
 
@@ -24,6 +24,7 @@ from idunno.runner.interface import timeouts
 from idunno.runner.interface.container import AppContainer
 from idunno.runtimes.web.common.route import predictor_of
 from idunno.runtimes.web.container.app import ContainerApp
+from idunno.runtimes.web.container.engine import EngineRelay
 from idunno.runtimes.web.container.ports import PortChoice, port_variable
 from idunno.runtimes.web.container.route_check import checked_fields, choose_name
 from idunno.runtimes.web.container.starting import Probe, Startup
@@ -44,20 +45,28 @@ def load_container(setup: Setup, settings: Container, container: AppContainer) -
     raise_limit()  # each WebSocket takes a descriptor
     loop = uvloop.new_event_loop()
     threading.Thread(target=loop.run_forever, name="web loop", daemon=True).start()
-    server = _start(setup, settings, container, loop)
+    files = RunFiles.in_folder(setup.folder)
+    own_timeout_s = timeouts.settings.load_s or files.toml.load_timeout_s
+    timeout_s = own_timeout_s or LOAD_S
+    deadline_s = time.monotonic() + max(timeout_s - REPORT_S, timeout_s / 2)
+    # A download uses little CPU time, and so does a load on a GPU.
+    is_patient = bool(own_timeout_s) or setup.has_effects or files.launch.engine is not None
+    finding = _start(setup, settings, container).find_server(deadline_s, is_patient=is_patient)
+    server = asyncio.run_coroutine_threadsafe(finding, loop).result()
     warnings = _warnings(server, setup, settings)
-    app = ContainerApp(container, server.address, setup, loop)
-    route = RunFiles.in_folder(setup.folder).launch.route
+    if files.launch.engine is not None:
+        relay = EngineRelay(files.launch.engine, setup, server.address, loop)
+        relay.await_model(container, deadline_s)
+        predictor = relay.predictor(ContainerApp(container, server.address, setup, loop))
+        return replace(predictor, warnings=warnings, port=server.address[1])
+    app, route = ContainerApp(container, server.address, setup, loop), files.launch.route
     if route and setup.hosts:
         choose_name(app, route, setup.hosts)
     fields = checked_fields(app, route, warnings) if route and setup.signature is None else {}
     return replace(predictor_of(app, route, fields, warnings), port=server.address[1])
 
 
-def _start(setup: Setup, settings: Container, container: AppContainer, loop: asyncio.AbstractEventLoop) -> Probe:
-    own_timeout_s = timeouts.settings.load_s or RunFiles.in_folder(setup.folder).toml.load_timeout_s
-    timeout_s = own_timeout_s or LOAD_S
-    deadline_s = time.monotonic() + max(timeout_s - REPORT_S, timeout_s / 2)
+def _start(setup: Setup, settings: Container, container: AppContainer) -> Startup:
     if (port := port_variable(settings, container.linked_ports)) != port_variable(settings):
         settings = msgspec.structs.replace(settings, port_variable=port)  # so that it is expected there
     defaults = {"PORT": str(port), "PYTHONUNBUFFERED": "1"}
@@ -69,9 +78,7 @@ def _start(setup: Setup, settings: Container, container: AppContainer, loop: asy
         defaults[PORTS_VARIABLE] = os.environ[PORTS_VARIABLE]
     choice = _port_choice(setup, settings)
     container.start({**defaults, **setup.variables}, settings, choice.expected)
-    startup = Startup(container, choice, setup.health or "/")
-    is_patient = bool(own_timeout_s) or setup.has_effects  # a download uses little CPU time
-    return asyncio.run_coroutine_threadsafe(startup.find_server(deadline_s, is_patient=is_patient), loop).result()
+    return Startup(container, choice, setup.health or "/")
 
 
 def _warnings(server: Probe, setup: Setup, settings: Container) -> list[str]:

@@ -96,6 +96,13 @@ class Quiet:
         return now_s - self._since_s
 
 
+def check_running(container: AppContainer, wait_s: float = 0) -> None:
+    """Raises ModelFailed if a container that is starting ends within this time."""
+    if (status := container.wait(wait_s)) is not None:
+        hint = f": {_EXIT_HINTS[status]}" if status in _EXIT_HINTS else ""
+        raise ModelFailed(f"the container ended with {exit_text(status)} before it answered a request{hint}")
+
+
 class Startup:
     """The wait for a container that has been started."""
 
@@ -117,7 +124,7 @@ class Startup:
         began_s = time.monotonic()
         quiet = Quiet(began_s)
         while True:
-            self._check_running()
+            check_running(self._container)
             answers, now_s = self._answers(), time.monotonic()
             quiet_s = quiet.seconds(answers, self._container.cpu_s(), now_s)
             is_late = now_s >= deadline_s  # some apps are never quiet
@@ -126,11 +133,6 @@ class Startup:
             if is_late or (not is_patient and self._choice.is_hopeless(answers, quiet_s)):
                 raise ModelFailed(self._choice.failure(answers, now_s - began_s, self._path))
             await asyncio.sleep(STEP_S)
-
-    def _check_running(self) -> None:
-        if (status := self._container.wait(0)) is not None:
-            hint = f": {_EXIT_HINTS[status]}" if status in _EXIT_HINTS else ""
-            raise ModelFailed(f"the container ended with {exit_text(status)} before it answered a request{hint}")
 
     def _answers(self) -> dict[int, Answer]:
         """Probe the ports that are open now, by IPv4 if they have both."""

@@ -8,7 +8,7 @@ from idunno.worker.tasks.slots import Slots
 
 
 async def compute(slots: Slots, what: str, done: list[str], *, ends: asyncio.Event) -> None:
-    async with slots.acquire((what[0], 1), is_plan=what.endswith("plan"), has_one_process=what[0] == "g"):
+    async with slots.acquire((what[0], 1), is_plan=what.endswith("plan"), processes=int(what[0] == "g")):
         done.append(what)
         await ends.wait()
 

@@ -1,0 +1,57 @@
+"""Begins an engine's next rows while the last ones of a chunk run, so that its batch stays full.
+
+Rule 1: at most one chunk is begun ahead: the task's next, or the first of the upcoming task.
+Rule 2: it is only a guess. If another chunk runs next, it is cancelled.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from idunno.inputs.common.rows import Bad, Chunk
+from idunno.ipc.control import Run
+from idunno.runner.batching.joining import join
+from idunno.runner.interface.model import Results
+from idunno.runner.interface.stepwise import JobRows
+
+
+class Place(NamedTuple):
+    """All that decides the requests for some rows of a job."""
+
+    path: str
+    options: bytes
+    plan: bytes
+    rows: range
+
+
+class BegunChunk(NamedTuple):
+    """A chunk of a stepwise model, whose rows may be running."""
+
+    place: Place
+    chunk: Chunk
+    rows: JobRows
+    positions: list[int]  # of these rows in the chunk
+    bad: dict[int, Bad]  # the others
+
+    def results(self) -> Results:
+        return join([(self.positions, self.rows.results())], errors=self.bad)
+
+
+class Ahead:
+    """`take_upcoming` returns the task that the agent has announced since its last call."""
+
+    def __init__(self, take_upcoming: Callable[[], Run | None] = lambda: None) -> None:
+        self.take_upcoming = take_upcoming
+        self.begun: BegunChunk | None = None
+
+    def take(self, place: Place) -> BegunChunk | None:
+        if self.begun is not None and self.begun.place != place:
+            self.cancel()
+        begun, self.begun = self.begun, None
+        return begun
+
+    def cancel(self) -> None:
+        if self.begun is not None:
+            self.begun.rows.close()
+            self.begun = None
