@@ -54,11 +54,11 @@ from idunno.coordinator.state_machine.state.deploy_history import History, with_
 from idunno.coordinator.state_machine.state.namespace import Namespace
 from idunno.coordinator.state_machine.state.registry_checks import (
     BATCH_SIZE_MAX,
-    check_files,
     check_kind,
     check_range,
     check_rollout,
     check_settings,
+    checked_files,
 )
 from idunno.coordinator.state_machine.state.registry_state import (
     Decision,
@@ -227,7 +227,7 @@ class Registry:
         check_label("model", command.model)
         check_kind(command.runtime, machine_version)
         check_settings(command)
-        check_files(command, namespace)
+        files = checked_files(command, namespace)
         if command.trial is not None:
             check_rollout(command.model, command.trial, self.find(command.model), machine_version)
         if entry is None:
@@ -243,7 +243,7 @@ class Registry:
                 version=entry.last,
                 owner=owner,
                 runtime=command.runtime,
-                files=command.files,
+                files=files,
                 workers_wanted=command.workers_wanted,
                 batch_size=command.batch_size,
                 weight=command.weight,

@@ -11,8 +11,10 @@ from idunno.coordinator.state_machine.schema.commands import (
 )
 from idunno.coordinator.state_machine.schema.records import (
     NEVER_SERVED,
+    ModelFile,
     ModelRecord,
 )
+from idunno.coordinator.state_machine.state.model_files import with_blocks
 from idunno.coordinator.state_machine.state.namespace import Namespace
 
 MODEL_FILES_MAX: Final = 1_000
@@ -54,14 +56,17 @@ def check_range(what: str, value: int, low: int, high: int) -> None:
         raise InvalidArgument(f"{what} is {value}: it must be {low} to {high}")
 
 
-def check_files(command: Deploy, namespace: Namespace) -> None:
+def checked_files(command: Deploy, namespace: Namespace) -> tuple[ModelFile, ...]:
+    """For the version's record."""
     if not 1 <= len(command.files) <= MODEL_FILES_MAX:
         raise InvalidArgument(f"a model has 1 to {MODEL_FILES_MAX} files, {command.model} has {len(command.files)}")
     if len({file.path for file in command.files}) != len(command.files):
         raise InvalidArgument(f"two files of model {command.model} have the same path")
-    for file in command.files:
+    files = tuple(with_blocks(file, namespace) for file in command.files)
+    for file in files:
         stored = namespace.version(file.name, file.version)
         if stored.blocks != file.blocks or stored.size != file.size:
             raise Conflict(
                 f"{file.name} version {file.version} does not hold the blocks that the deploy of {command.model} names"
             )
+    return files
