@@ -181,7 +181,13 @@ def _after_separator(ctx: click.Context, param: click.Parameter, given: tuple[st
     help="Reserve only this much of a card, such as 8GB, so that containers share it. Nothing enforces it.",
 )
 @click.option("--api", default="", metavar="NAME", help="The entry point, if the model has several.")
-@click.option("--task", type=TEXT, metavar="TASK", help="What a Hugging Face model does, if its files do not say.")
+@click.option(
+    "--task",
+    type=TEXT,
+    metavar="TASK",
+    help="What a server or a container does at /v1, such as chat or embeddings. For a Hugging Face model, if its "
+    "files do not say.",
+)
 @click.option("--quantize", type=TEXT, metavar="TYPE", help="Smaller weights for it, such as int8 or Q4_K_M.")
 @repeated(
     "--option", "options", callback=key_values, metavar="KEY=VALUE", help="A setting of its kind. May be repeated."
@@ -241,7 +247,7 @@ def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
     With --container, any HTTP server runs, with its own Python and system packages. PATH may then
     be a Dockerfile. image:REGISTRY/NAME:TAG and image:./saved.tar are images that are already
     built. Each ARGUMENT goes to the image's entry point, as in `docker run IMAGE ARGUMENT...`: see
-    `idunno docs containers`.
+    `idunno docs containers`. With --task, an engine such as vLLM is served at /v1 by NAME.
 
     With --fetch, the weights that a project downloads become part of its versions, and workers
     need no internet: see `idunno docs fetch`.
@@ -253,8 +259,8 @@ def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
     models:/NAME@ALIAS, models:/NAME/VERSION and runs:/ID/PATH are read from the MLflow server in
     MLFLOW_TRACKING_URI, with your credentials. sdfs:NAME is a stored file or folder.
 
-    A redeploy of an app keeps how it is built and started, such as --web, --route, --container and
-    --command. Other options are for this version only, and override the lasting settings of
+    A redeploy of an app keeps how it is built and started, such as --web, --route, --task, --container
+    and --command. Other options are for this version only, and override the lasting settings of
     `idunno config`.
 
     Before a new version serves, it answers a sample of the serving version's recent rows. If it

@@ -46,7 +46,8 @@ async def check_request(client: Base, request: DeployRequest) -> Checked:
         check_one_process(
             request.model, request.counts, is_trial=request.rollout.is_trial, is_strict=request.rollout.strict
         )
-    if (request.ports or config.network or config.links) and request.rollout.shadow and not request.project.route:
+    may_repeat = request.project.route or (request.choices.task and await choose_container(client, request))
+    if (request.ports or config.network or config.links) and request.rollout.shadow and not may_repeat:
         raise InvalidArgument(
             "a shadow would repeat the effects of a version with a network: deploy a canary, or declare a web "
             "app's route free of effects"

@@ -31,7 +31,9 @@ from idunno.models.kinds import FoundModel, size_text
 from idunno.models.kinds.files import made_file
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.ignore_file import IGNORE
+from idunno.models.kinds.repositories import Choices
 from idunno.models.kinds.run_files import RunFiles
+from idunno.models.kinds.upstream import ENGINES_SINCE, engine_of
 from idunno.planner.builds.build import Build
 from idunno.planner.builds.plans import ContainerPlan, plan_container
 from idunno.planner.builds.versions import container_version, recorded_flags
@@ -53,9 +55,13 @@ def container_plan(path: str | Path, request: DeployRequest, expected: Iterable[
 
 def _checked_plan(path: str | Path, request: DeployRequest, expected: Iterable[Path]) -> ContainerPlan:
     options = replace(request.project, container=True, path=request.project.path or str(path), needs=request.needs)
-    if request.api or request.choices:
-        raise InvalidArgument(f"a container takes no {'--api' if request.api else request.choices}: omit that")
-    options.check(request.api, request.choices)
+    if request.api:
+        raise InvalidArgument("a container takes no --api: omit that")
+    if request.choices.task and options.route:
+        raise InvalidArgument("--route and --task both say what a container does with rows: give only one")
+    engine_of(request.choices)  # it is checked before the build
+    options.check("", Choices())
+    options = replace(options, choices=request.choices)
     private = {_identity(file): "--expect" for file in expected}
     if options.env_file is not None:
         private[_identity(options.env_file)] = "--env-file"
@@ -77,6 +83,8 @@ async def find_container(
     """The version, whose archive lasts as long as `copies`, its fingerprint, the omitted options
     that the listener has heard of, and its build."""
     plan = await in_thread(in_this_survey(container_plan), resolved.path, request, expected)
+    if plan.options.choices:
+        await client._check_upgraded(ENGINES_SINCE, "a container with a task")
     if note := remembered_note(request):
         listener.inform(note)
     needs = stated_needs(plan, request)

@@ -53,11 +53,15 @@ async def keep_options(client: Base, request: DeployRequest) -> tuple[DeployRequ
         config=config,
         serving=serving_flags(serving, old.launch, with_counts=not has_counts),
     )
-    if serving.runtime != WEB or request.api or request.choices or not client._may_build:
+    if serving.runtime != WEB or request.api or not client._may_build:
+        return replace(request, project=given), ""
+    if in_container := await choose_container(client, request):
+        given = replace(given, choices=request.choices)
+    elif request.choices:
         return replace(request, project=given), ""
     from idunno.planner.builds.redeploy import kept_note, kept_options, with_foreign_code  # it would slow other deploys
 
-    files, in_container = {file.path for file in serving.files}, await choose_container(client, request)
+    files = {file.path for file in serving.files}
     kept = await asyncio.to_thread(kept_options, given, old, files, in_container=in_container)
     if serving.other_authors != [] or serving.has_weaker_author or (old.given and old.given.has_foreign_code):
         kept = with_foreign_code(given, kept, is_from_peer=serving.has_weaker_author is False)
@@ -66,7 +70,7 @@ async def keep_options(client: Base, request: DeployRequest) -> tuple[DeployRequ
         request = replace(request, counts=counts_of(serving))
     note = kept_note(given, kept, serving.settings.version, keeps_one_worker=keeps_one_worker)
     path = request.path if kept.path == given.path else kept.path
-    return replace(request, path=path, project=kept), note
+    return replace(request, path=path, choices=kept.choices, project=kept), note
 
 
 async def find_dropped(

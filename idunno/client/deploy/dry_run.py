@@ -237,6 +237,6 @@ def _of_files(request: DeployRequest, found: FoundModel) -> DeployPlan:
         notes.append(choice.note)
     if choice.warning:
         warnings.append(choice.warning)
-    if is_one_process(choice.replication, choice.counts) and not choice.counts.allow_only_one:
+    if is_one_process(choice.replication, choice.counts) and not (choice.counts.allow_only_one or spec.launch.engine):
         notes.append(f"if {model} already serves with replicas, it keeps them unless you add `--workers 1`")
     return DeployPlan(found.runtime, files, dict(found.left_out), notes, warnings)

@@ -160,7 +160,7 @@ class Models(Base):
         "runs:/ID/PATH" (`idunno docs mlflow`). The version records its `source`.
 
         With "openai:URL[,URL...]", an admin deploys OpenAI-compatible servers that already run: see
-        `idunno docs openai-api`.
+        `idunno docs openai-api`. A container with a `task`, such as "chat", is served like these.
 
         `workers`, `workers_min` and `workers_max` set how many workers serve it, and `batch_size`
         the rows per task; with zero the scheduler chooses. `weight` is its relative share of the

@@ -118,7 +118,7 @@ def _untried_notice(info: ModelInfo, signature: Signature | None, spec: RunSpec)
     """For a version without expected outputs: says so if no example or synthetic row has run."""
     if signature is None or signature.example or info.replay is not None:  # a replay has its own report
         return ""
-    is_code = signature.kind == WEB or (signature.kind == "python" and not signature.endpoints)
+    is_code = signature.kind in (WEB, "python") and not signature.endpoints
     if not (is_code and (takes_raw(signature) or spec.ports)):
         return ""
     takes_rows = signature.kind != WEB or signature.route

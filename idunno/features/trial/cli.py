@@ -14,8 +14,8 @@ import click
 from idunno.base.errors import IdunnoError, NotFound
 from idunno.cli.commands.predictions import given_input, output_lines
 from idunno.cli.common.command_offer import late_hint, offering_command
-from idunno.cli.common.options import LOCAL, Section, command, split_at_separator
-from idunno.cli.common.project_options import PROJECT_HEADINGS, ProjectFlags, project_options
+from idunno.cli.common.options import LOCAL, Section, command, repeated, split_at_separator
+from idunno.cli.common.project_options import PROJECT_HEADINGS, ProjectFlags, key_values, project_options
 from idunno.cli.common.running import can_ask, note, result, seconds_since, usage, work
 from idunno.cli.common.table_options import param_option
 from idunno.cli.common.web_urls import web_urls
@@ -40,6 +40,10 @@ POLL_S: Final = 0.05
 @click.argument("path", type=LOCAL)
 @click.argument("data", nargs=-1, metavar="[VALUE|FILE]... [-- ARGUMENT...]")
 @click.option("--api", default="", metavar="NAME", help="The entry point, if the model has several.")
+@click.option("--task", default="", metavar="TASK", help="What an engine or a Hugging Face model does, such as chat.")
+@repeated(
+    "--option", "settings", callback=key_values, metavar="KEY=VALUE", help="A setting of its kind. May be repeated."
+)
 @project_options
 @param_option
 @offering_command
@@ -47,6 +51,8 @@ def try_(
     path: str,
     data: tuple[str, ...],
     api: str,
+    task: str,
+    settings: dict[str, str],
     params: dict[str, Any],
     arguments: tuple[str, ...] = (),
     **options: Unpack[ProjectFlags],
@@ -60,13 +66,13 @@ def try_(
     served until Ctrl-C.
 
     For a container, the words after -- go to its entry point, as with `idunno deploy`. With
-    --route, they do so only if one is an option, such as --model; otherwise they are inputs.
+    --route or --task, they do so only if one is an option, such as --model; otherwise they are inputs.
     """
     import asyncio
 
     from idunno.client.temporary import trial_node
 
-    data, typed = _split_words(data, path, options)
+    data, typed = _split_words(data, path, options, task)
     arguments = arguments or typed  # a suggested command brings its own
     began, given = time.monotonic(), given_input(data) if data else None
     if unset := [name for name in options["secrets"] if name not in os.environ]:
@@ -82,7 +88,15 @@ def try_(
             await cluster.set_secret(name, os.environ[name])
         device = "cpu" if has_container else ""  # in spite of its model.toml
         info = await cluster.deploy(
-            NAME, path, api=api, arguments=arguments, device=device, told=output.tell, **options
+            NAME,
+            path,
+            api=api,
+            task=task,
+            options=settings,
+            arguments=arguments,
+            device=device,
+            told=output.tell,
+            **options,
         )
         if not data:
             urls = await web_urls(cluster, info)
@@ -134,14 +148,16 @@ class _Output:
             note(_as_try(line))
 
 
-def _split_words(words: tuple[str, ...], path: str, options: ProjectFlags) -> tuple[tuple[str, ...], tuple[str, ...]]:
+def _split_words(
+    words: tuple[str, ...], path: str, options: ProjectFlags, task: str
+) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """The inputs, and the arguments of a container. `--` may also precede an input such as -5."""
     from idunno.planner.builds.places import implies_container, is_export
 
     before, after = split_at_separator(words)
     if not (options["container"] or implies_container(path)):
         return words, ()
-    takes_inputs = bool(options["route"]) or is_export(Path(path))
+    takes_inputs = bool(options["route"] or task) or is_export(Path(path))
     has_option = any(re.match(r"--?[A-Za-z][\w.-]*(=|$)", word) and not os.path.exists(word) for word in after)
     return (words, ()) if takes_inputs and not has_option else (before, after)
 

@@ -45,7 +45,7 @@ def flag_words(flag: tuple[str, str]) -> tuple[str, ...]:
 def subject_of(flag: tuple[str, str]) -> tuple[str, str]:
     """What one of `Container.flags` sets. A flag replaces an earlier one with the same subject."""
     name, value = flag
-    if name in ("--apt", "--build-arg"):
+    if name in ("--apt", "--build-arg", "--option"):
         return name, value.partition("=")[0]
     return "--command" if name == ARGUMENTS else name, ""
 

@@ -21,7 +21,7 @@ from idunno.planner.builds.build import Build, WhyPrivate, plan_build, refuse_bu
 from idunno.planner.builds.moving import for_container
 from idunno.planner.builds.places import EXPORTED_IMAGE, IMAGE, archive_in, is_dockerfile, is_export, is_image
 from idunno.planner.projects.saved_models import unserved_script
-from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.runs.options import ProjectOptions, recorded_options
 
 COMMAND_CHARS_MAX: Final = 8000
 BUILD_ARGS_CHARS_MAX: Final = 32_000
@@ -143,7 +143,9 @@ def _of_path(path: Path, options: ProjectOptions, why_private: WhyPrivate) -> Co
 
 def _of_export(folder: Path, options: ProjectOptions) -> ContainerPlan:
     launch = RunFiles.in_folder(folder).launch
-    options = replace(options, route=options.route or launch.route, env={**launch.env, **options.env})
+    options = options.with_engine_of(recorded_options(launch.container))
+    route = options.route or ("" if options.choices.task else launch.route)
+    options = replace(options, route=route, env={**launch.env, **options.env})
     files = toml_files(folder / model_toml.NAME)
     return ContainerPlan(options, files, archive=folder / EXPORTED_IMAGE, exported=launch)
 

@@ -113,7 +113,9 @@ def _unrecorded_web(folder: Folder, every: list[apps.App], old: Entry, files: Co
 def _of_container(options: ProjectOptions, old: Entry) -> ProjectOptions:
     given = old.given or GivenOptions()
     recorded = recorded_options(old.launch.container)
-    options = replace(options, route=options.route or old.launch.route, port=options.port or recorded.port)
+    options = replace(options.with_engine_of(recorded), port=options.port or recorded.port)
+    if not options.choices.task:
+        options = replace(options, route=options.route or old.launch.route)
     if not (options.command or options.arguments or options.web):
         options = replace(options, command=recorded.command, arguments=recorded.arguments)
     if not os.path.isdir(options.path):

@@ -24,6 +24,7 @@ from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.launch import Launch, Start
 from idunno.models.kinds.run_files import RunFiles
+from idunno.models.kinds.upstream import ENGINES_SINCE, engine_of
 from idunno.models.known.credential_files import ENV_FILE, ENV_TEMPLATE
 from idunno.models.known.credentials import redacted
 from idunno.planner.builds.build import Build
@@ -80,6 +81,7 @@ def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint
         workers=workers,
         start=Start(differences=tuple(str(one.public) for one in differences)),
         container=container,
+        engine=engine_of(options.choices),
     )
     entry = {"entry": "", "api": "", "runtime": WEB, "launch": msgspec.to_builtins(launch, order="sorted")}
     env_file = _unused_env_file(build, options, start) if build else None
@@ -89,7 +91,7 @@ def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint
         WEB,
         [*plan.files, made_file(ENTRY, json.dumps(entry).encode())],
         [f"{framework} keeps its sessions in one process, so its command counts as one worker"] if framework else [],
-        machine_version=CONTAINERS_SINCE,
+        machine_version=ENGINES_SINCE if launch.engine else CONTAINERS_SINCE,
         findings=[*left_out, *map(Finding.plain, _warnings(plan, container)), *differences],
         unused_env_file=env_file,
         secrets=start.secrets,
@@ -103,6 +105,7 @@ def recorded_flags(plan: ContainerPlan) -> tuple[tuple[str, str], ...]:
     old = plan.exported.container if plan.exported else None
     replaced = set(map(subject_of, given))
     kept = [one for one in old.flags if subject_of(one) not in replaced] if old else []
+    kept = [one for one in kept if one[0] not in ("--task", "--option")]  # the plan has them, or a route
     return tuple(sorted([*kept, *given], key=lambda flag: flag[0] == ARGUMENTS))
 
 

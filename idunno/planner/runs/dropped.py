@@ -29,7 +29,7 @@ def dropped_flags(old: RunSpec, new: RunSpec, env_file: str, deployer: str = "")
     """The route, variables, secrets, ports and a container's options. `env_file`: how
     to name the old version's. `deployer`: its user, if that is another."""
     dropped = []
-    if old.launch.route and not new.launch.route and new.runtime == WEB:
+    if old.launch.route and not (new.launch.route or new.launch.engine) and new.runtime == WEB:
         dropped.append(Dropped(f"the route {old.launch.route}", "--route", old.launch.route, is_setting=False))
     supplied = {*new.launch.env, *new.config.env, *new.secrets, COMPOSE_BUILD, COMPOSE_COMMAND}
     for name, value in old.launch.env.items():

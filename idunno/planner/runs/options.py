@@ -7,6 +7,7 @@ import shlex
 from collections.abc import Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
+from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
@@ -102,6 +103,8 @@ class ProjectOptions:
     """These two are for the project's own Dockerfile. None: the value is the environment's."""
     arguments: tuple[str, ...] = ()
     """For the image's entry point, in place of its CMD."""
+    choices: Choices = field(default_factory=Choices)
+    """The task and options of an engine. They are set only for a container."""
     fetch: bool | None = None
     """Whether its downloads are fetched again, or dropped. None: it keeps the serving version's."""
     fetch_only: tuple[str, ...] = ()
@@ -186,9 +189,18 @@ class ProjectOptions:
         public = self.public_build_args
         for name in sorted(self.build_args):
             flags.append(("--build-arg", f"{name}={public[name]}" if name in public else name))
+        flags += [("--task", self.choices.task)] if self.choices.task else []
+        flags += [("--option", f"{name}={value}") for name, value in self.choices.options.items()]
         if self.arguments:
             flags.append((ARGUMENTS, shlex.join(self.arguments)))
         return flags
+
+    def with_engine_of(self, old: ProjectOptions) -> ProjectOptions:
+        """With the task and the options that it leaves open. A route replaces them."""
+        if self.route:
+            return self
+        options = dict(sorted({**old.choices.options, **self.choices.options}.items()))
+        return replace(self, choices=replace(self.choices, task=self.choices.task or old.choices.task, options=options))
 
     def with_serving_flags(self) -> ProjectOptions:
         """With the serving version's variables, secrets and ports that nothing else supplies."""
@@ -209,7 +221,8 @@ class ProjectOptions:
     def deploy_command(self) -> str:
         """The whole command, as an indented line."""
         whole, others = self.with_serving_flags(), OTHER_WORDS.get()
-        flags = [others, *whole.flags(), *(("--secret", name) for name in whole.access.secrets)]
+        own = [flag for flag in whole.flags() if flag not in pairwise(others)]  # both may have `--task`
+        flags = [others, *own, *(("--secret", name) for name in whole.access.secrets)]
         flags += [("--network", str(port)) for port in whole.access.ports]
         flags += [(flag, str(number)) for flag, number in self.serving.numbers.items() if flag not in others]
         if self.needs.device == GPU and not set(GPU_FLAGS).intersection(others):
@@ -253,6 +266,7 @@ def recorded_options(container: Container | None) -> ProjectOptions:
     if container is None:
         return ProjectOptions()
     single = dict(container.flags)
+    options = dict(value.partition("=")[::2] for flag, value in container.flags if flag == "--option")
     return ProjectOptions(
         command=single.get("--command", ""),
         port=container.port,
@@ -261,4 +275,5 @@ def recorded_options(container: Container | None) -> ProjectOptions:
         target=single.get("--target", ""),
         build_args=as_build_args([value for flag, value in container.flags if flag == "--build-arg"]),
         arguments=flag_words((ARGUMENTS, single.get(ARGUMENTS, "")))[1:],
+        choices=Choices(single.get("--task", ""), options=options),
     )
