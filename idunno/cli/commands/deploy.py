@@ -259,9 +259,9 @@ def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
     models:/NAME@ALIAS, models:/NAME/VERSION and runs:/ID/PATH are read from the MLflow server in
     MLFLOW_TRACKING_URI, with your credentials. sdfs:NAME is a stored file or folder.
 
-    A redeploy of an app keeps how it is built and started, such as --web, --route, --task, --container
-    and --command. Other options are for this version only, and override the lasting settings of
-    `idunno config`.
+    A redeploy of an app keeps how it is built and started, such as --web, --route, --task,
+    --container and --command. Other options are for this version only, and override the lasting
+    settings of `idunno config`.
 
     Before a new version serves, it answers a sample of the serving version's recent rows. If it
     fails them all, you are asked on a terminal. The rows of --expect are not stored: see

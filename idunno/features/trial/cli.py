@@ -66,7 +66,8 @@ def try_(
     served until Ctrl-C.
 
     For a container, the words after -- go to its entry point, as with `idunno deploy`. With
-    --route or --task, they do so only if one is an option, such as --model; otherwise they are inputs.
+    --route or --task, they do so only if one is an option, such as --model; otherwise they are
+    inputs.
     """
     import asyncio
 
