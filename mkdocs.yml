@@ -27,6 +27,7 @@ nav:
   - Guides:
       - guides/your-project.md
       - guides/containers.md
+      - guides/gpus.md
       - guides/trained-models.md
       - guides/predictions.md
       - guides/datasets.md
