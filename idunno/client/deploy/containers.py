@@ -91,7 +91,7 @@ async def find_container(
     if not resolved.inherits_needs:
         needs = needs.before(machines.NOTHING)
     architecture = await machines.container_architecture(
-        client, request.model, needs, request.counts, is_trial=request.rollout.is_trial
+        client, request.model, needs, request.counts, is_trial=request.rollout.is_trial, warn=listener.warn
     )
     dropped = [] if request.project.reset else await _dropped_flags(client, plan, request)
     announce_dropped(request.model, dropped, listener, is_declared=not resolved.inherits_needs)

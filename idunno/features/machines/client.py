@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from idunno.base.errors import Conflict, Incompatible, InvalidArgument, PermissionDenied
@@ -30,17 +31,26 @@ async def check(client: Base, model: str, stated: StatedNeeds) -> None:
 
 
 async def container_architecture(
-    client: Base, model: str, needs: StatedNeeds, counts: WorkerCounts, *, is_trial: bool
+    client: Base,
+    model: str,
+    needs: StatedNeeds,
+    counts: WorkerCounts,
+    *,
+    is_trial: bool,
+    warn: Callable[[str], None] | None = None,
 ) -> str:
     """The architecture to build for: that of the most workers which would run the caller's image.
     Raises Conflict with each worker's reason if none would, or with the holders of the GPUs that it
-    needs, and as `check` does."""
+    needs, and as `check` does. `warn` hears of an outage while the user can still cancel."""
     await client._check_upgraded(CONTAINERS_SINCE, "a container")
     if needs.device == GPU:
         await client._check_upgraded(RESERVATIONS_SINCE, "a container on a GPU")
     own = own_architecture()
     request = AskWorkers(model, StatedNeeds(container=own).before(needs), counts=counts, is_trial=is_trial)
-    workers = (await client._call(CONTAINER_WORKERS, request)).by_architecture
+    response = await client._call(CONTAINER_WORKERS, request)
+    if response.causes_outage and warn is not None:
+        warn(f"warning: no GPU is free, so this deploy will cause an outage of {model}, once its image is stored")
+    workers = response.by_architecture
     return max(workers, key=lambda architecture: (workers[architecture], architecture == own))
 
 

@@ -50,26 +50,28 @@ class ContainerSurvey:
         planned = [
             fitting.planned(self._node.machine, model, replace(needs, container=name), actor) for name in architectures
         ]
-        counts: dict[str, int] = {}
+        counts, causes_outage = dict[str, int](), False
         refusal = Conflict(f"{model} is not deployed, because {fitting.why_none(roster, planned[0])}")
         for version in planned:
             if present := present_nodes_for(self._node.machine, version):
                 try:
-                    self._check_gpu_room(request, version)
+                    causes_outage |= self._check_gpu_room(request, version)
                     counts[version.needs.container] = len(present)
                 except Conflict as error:
                     refusal = error
         if not counts:
             raise refusal
-        return ContainerWorkers(counts)
+        return ContainerWorkers(counts, causes_outage)
 
-    def _check_gpu_room(self, request: AskWorkers, version: fitting.Planned) -> None:
-        """Raises Conflict."""
+    def _check_gpu_room(self, request: AskWorkers, version: fitting.Planned) -> bool:
+        """Returns whether the deploy would cause an outage. Raises Conflict."""
+        if not version.needs.gpus:
+            return False
         machine, model = self._node.machine, request.model
-        if version.needs.gpus:
-            wanted = checked_replicas(request.counts.before(machine.configs.of(model).counts))
-            goal = next_goal(machine, version, wanted, is_trial=request.is_trial)
-            gpu_room.first_replicas(machine, model, goal, f"{model} is not deployed")
+        wanted = checked_replicas(request.counts.before(machine.configs.of(model).counts))
+        goal = next_goal(machine, version, wanted, is_trial=request.is_trial)
+        change = gpu_room.first_replicas(machine, model, goal, f"{model} is not deployed")
+        return gpu_room.stops_serving(machine, model, change.new)
 
     async def _on_check(self, call: Call[CheckContainers]) -> Findings:
         names = {member.node: member.name for member in self._node.members() if member.state == "active"}

@@ -26,6 +26,7 @@ class ContainerWorkers(msgspec.Struct, frozen=True):
     """The present nodes that would run an image of the caller. There is at least one."""
 
     by_architecture: dict[str, int]
+    causes_outage: bool = False  # as in ModelInfo
 
 
 CONTAINER_WORKERS: Final = Method("model.container-workers", AskWorkers, ContainerWorkers, Role.READER)
