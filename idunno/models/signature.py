@@ -287,8 +287,8 @@ def batching_reason(signature: Signature) -> str:
 
 def with_timeouts(signature: Signature, settings: TimeoutSettings) -> Signature:
     """With the timeouts that apply now. It must not be stored, since settings change."""
-    call_s, load_s = settings.call_s or signature.timeout_s, settings.load_s or signature.load_timeout_s
-    return replace(signature, timeout_s=call_s, load_timeout_s=load_s)
+    load_s = settings.load_s or signature.load_timeout_s or settings.default_load_s
+    return replace(signature, timeout_s=settings.call_s or signature.timeout_s, load_timeout_s=load_s)
 
 
 def call_timeout_s(signature: Signature | None) -> float:

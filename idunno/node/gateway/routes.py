@@ -130,7 +130,7 @@ class GatewayRoutes:
         config = self._machine.configs.of(record.model)
         links = config.links if record.needs.container else {}
         if signature is not None:
-            signature = with_timeouts(signature, TimeoutSettings.of(config))
+            signature = with_timeouts(signature, TimeoutSettings.of(config, has_cards=bool(record.needs.gpus)))
         return ModelRoute(
             model=record.model,
             version=record.version,

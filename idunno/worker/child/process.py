@@ -186,6 +186,7 @@ class ChildRunner:
         self._model, self._version, self._is_standby = role.model, role.version, role.is_standby
         folder, runtime, signature = request.folder, request.runtime, request.signature
         own_timeout_s = signature.load_timeout_s if signature else await load_timeout_s(folder)
+        request = replace(request, timeouts=request.timeouts.beside(own_timeout_s))
         timeout_s = request.timeouts.load_s or own_timeout_s or timeout_s
         if self.alive:
             runs_code = kind(runtime).runs_code

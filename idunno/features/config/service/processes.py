@@ -87,7 +87,7 @@ class ClusterSettings(SettingsSource):
             variables=config.env if has_code else {},
             ports=ports_of(version) if has_code else version.access.ports,
             memory_bytes=config.memory,
-            timeouts=TimeoutSettings.of(config),
+            timeouts=TimeoutSettings.of(config, has_cards=bool(version.needs.gpus)),
             health=config.health if version.runtime == WEB else "",
             volumes=config.volumes if has_code else (),
             hosts=config.hosts,
