@@ -2,8 +2,8 @@
 
 The supervisor first sends the namespaces to join. Then each message is a line of JSON:
 
-    runner      Start             STOP
-    supervisor         Started            the exit status
+    runner      Start             CARDS                       STOP
+    supervisor         Started           whether one is open         the exit status
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from __future__ import annotations
 import ipaddress
 import json
 import os
+import queue
 import signal
 import socket
 import struct
@@ -24,6 +25,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import idunno
 from idunno.base.errors import ModelFailed
 from idunno.models.hosted import link_advice
+from idunno.sandbox.cards.plan import CardPlan
 from idunno.sandbox.child import namespaces
 from idunno.sandbox.child.container_usage import UsageFile
 from idunno.sandbox.volumes.layout import VolumeMount
@@ -33,6 +35,8 @@ if TYPE_CHECKING:  # the supervisor has only the standard library
 
 KILLED: Final = 128 + signal.SIGKILL
 STOP: Final = "stop"
+CARDS: Final = "cards"
+RESPONSE_S: Final = 10.0
 _LISTENING: Final = "0A"
 _WILDCARDS: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
@@ -50,6 +54,7 @@ class ContainerPlan(NamedTuple):
     volume: Sequence[Any] = ()  # its VolumeMount
     memory_bytes: int = 0  # its limit, which is also the size of its /dev/shm
     links: Sequence[tuple[str, int, int]] = ()  # host name, port, and the descriptor of its target's channel
+    cards: Sequence[Any] = ()  # its CardPlan
 
     @property
     def localhost_links(self) -> list[int]:
@@ -87,6 +92,7 @@ class SupervisedContainer:
         self._relayed: Sequence[int] = ()
         self._status: int | None = None
         self._ended = threading.Event()
+        self._has_cards, self._responses = bool(plan.cards), queue.SimpleQueue[bool]()
 
     def start(self, variables: Mapping[str, str], settings: Container, own_ports: Sequence[int] = ()) -> None:
         of_compose = settings.stop_signal, settings.has_init, settings.shm_bytes
@@ -105,6 +111,15 @@ class SupervisedContainer:
     def cpu_s(self) -> float:
         return self._usage.read().cpu_s
 
+    def ignores_its_gpus(self) -> bool:
+        if not self._has_cards:
+            return False
+        send(self._link, CARDS)
+        try:
+            return not self._responses.get(timeout=RESPONSE_S)
+        except queue.Empty:  # it has ended, which its next use reports
+            return False
+
     def wait(self, timeout_s: float | None = None) -> int | None:
         self._ended.wait(timeout_s)
         return self._status
@@ -114,7 +129,10 @@ class SupervisedContainer:
         self.wait(timeout_s)
 
     def _await_end(self) -> None:
-        self._status = int(self._receive() or KILLED)  # a container dies with its supervisor
+        # A container dies with its supervisor.
+        while isinstance(message := json.loads(self._receive() or str(KILLED)), bool):
+            self._responses.put(message)
+        self._status = message
         self._ended.set()
 
     def _receive(self) -> bytes:
@@ -139,14 +157,14 @@ def join(plan: ContainerPlan) -> None:
     `confine`, and before any thread."""
     global _current
     ours, theirs = socket.socketpair()
-    channels = {channel for _, _, channel in plan.links}
+    handed_over = {channel for _, _, channel in plan.links}.union(CardPlan(*plan.cards).held if plan.cards else ())
     with theirs:
         command = helper_command("supervisor", json.dumps(plan))
         inherited = [plan.usage, VolumeMount(*plan.volume).lock] if plan.volume else [plan.usage]
-        inherited += channels
+        inherited += handed_over
         supervisor = subprocess.Popen(command, stdin=theirs.fileno(), stdout=subprocess.DEVNULL, pass_fds=inherited)
-    for channel in channels:
-        os.close(channel)
+    for descriptor in handed_over:
+        os.close(descriptor)
     _, descriptors, _, _ = socket.recv_fds(ours, 1, 2)
     if not descriptors:
         raise SystemExit(supervisor.wait() or 1)  # it has printed why

@@ -77,7 +77,7 @@ def program(
     return _assembled(machine, sockets + _rules(pid, _DRM_IOCTLS * drm + _NVIDIA_IOCTLS * nvidia, truncate=truncate))
 
 
-def container_program(machine: str) -> bytes:
+def container_program(machine: str, *, has_gpu: bool = False) -> bytes:
     """The filter below Podman's own, which allows some calls that namespaces do not separate."""
     rules = [
         # AF_UNIX, AF_INET, AF_INET6 and AF_NETLINK. AF_VSOCK would reach a virtual machine's host.
@@ -90,9 +90,10 @@ def container_program(machine: str) -> bytes:
             _return(_ERROR | errno.ENOSYS),
         ),
         ("syslog 103 116", _return(_DENY)),
-        # It could fill the disk between two measurements. Mode 3 frees space, as a JVM does.
-        ("fallocate 285 47", _only(1, (3,), otherwise=_ERROR | errno.EOPNOTSUPP) + _return(_ALLOW)),
     ]
+    if not has_gpu:  # NCCL allocates its shared memory this way, with no fallback
+        # It could fill the disk between two measurements. Mode 3 frees space, as a JVM does.
+        rules.append(("fallocate 285 47", _only(1, (3,), otherwise=_ERROR | errno.EOPNOTSUPP) + _return(_ALLOW)))
     return _assembled(machine, rules)
 
 

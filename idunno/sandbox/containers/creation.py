@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from idunno.sandbox.cards.plan import DEVICE_OPTION, CardPlan
 from idunno.sandbox.child.container import KILLED
 from idunno.sandbox.containers import network
 from idunno.sandbox.containers.configuration import Storage, error_in
@@ -22,7 +23,8 @@ from idunno.sandbox.volumes.layout import VolumeMount
 
 NAME: Final = "idunno-own-container"
 TASKS_MAX: Final = 4_096
-"""The kernel's limit on processes and threads. The node acts earlier, with a better message."""
+"""The kernel's limit on processes and threads, and as many more for each GPU. The node acts
+earlier, with a better message."""
 LINE_BYTES_MAX: Final = 60_000
 """Podman refuses longer lines in a file of variables."""
 POLL_S: Final = 0.02
@@ -67,15 +69,17 @@ class ImageSettings(NamedTuple):
     variable_names: Sequence[str] = ()
 
 
-def enclosure_for(users: Users, scratch: str, images: str = "", volume: VolumeMount | None = None) -> Enclosure:
+def enclosure_for(
+    users: Users, scratch: str, images: str = "", volume: VolumeMount | None = None, cards: CardPlan | None = None
+) -> Enclosure:
     """Of all that Podman writes, only the container's layer is on the disk. Raises OSError."""
     layer = Mount(scratch, f"{_ROOT}/overlay", is_writable=True)
     if not images:
-        return Enclosure(users, [layer], Storage(_ROOT))
+        return Enclosure(users, [layer], Storage(_ROOT), cards)
     mounts = [layer, Mount(images, IMAGES)]
     if volume is not None:
         mounts.append(Mount(volume.files, VOLUME, is_writable=True, lock=volume.lock))
-    enclosure = Enclosure(users, mounts, Storage(_ROOT, read_only=(IMAGES,)))
+    enclosure = Enclosure(users, mounts, Storage(_ROOT, read_only=(IMAGES,)), cards)
     link_layers(enclosure, _ROOT)
     return enclosure
 
@@ -89,14 +93,17 @@ def run_options(
     linked: Sequence[str] = (),
 ) -> list[str]:
     """The options of `podman create`. Writes the files that they name. Raises OSError."""
-    tasks = resource.getrlimit(resource.RLIMIT_NPROC)[1]
-    tasks = TASKS_MAX if tasks == resource.RLIM_INFINITY else min(tasks, TASKS_MAX)
+    tasks = TASKS_MAX * (1 + len(enclosure.cards.files if enclosure.cards else ()))
+    if (own_limit := resource.getrlimit(resource.RLIMIT_NPROC)[1]) != resource.RLIM_INFINITY:
+        tasks = min(tasks, own_limit)
     options = [*_OPTIONS, f"--ulimit=nproc={tasks}:{tasks}", *_variable_options(enclosure, variables)]
     for name, text in network.name_files(has_ports=has_ports, linked=linked).items():
         enclosure.write(f"{HOME}/{name}", text)
         options.append(f"--volume={HOME}/{name}:/etc/{name}")
     if os.path.isdir("/sys/fs/cgroup/memory"):  # with cgroups v1, it would get a tmpfs without a limit
         options.append("--security-opt=mask=/sys/fs/cgroup")
+    if enclosure.cards is not None:
+        options.append(DEVICE_OPTION)
     if command:
         options.append(f"--entrypoint={json.dumps(list(command))}")
     return options

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
+from idunno.sandbox.cards.plan import CDI_FILE, CardPlan
 from idunno.sandbox.child import namespaces, system_calls
 from idunno.sandbox.child.confine import install_filter
 from idunno.sandbox.containers import configuration
@@ -20,6 +21,7 @@ IMAGES: Final = f"{HOME}/images"
 GIVEN: Final = f"{HOME}/given"
 VOLUME: Final = f"{HOME}/volume"
 TEMPORARY: Final = f"{HOME}/tmp"
+_HIDDEN: Final = ("/run/", "/dev/shm/")
 _TMPFS: Final = "size=64m,mode=755"
 _NAMESPACES: Final = {"user": "user", "mount": "mnt", "net": "net", "ipc": "ipc", "pid": "pid_for_children"}
 _ROOTLESS: Final = {
@@ -43,11 +45,13 @@ class Enclosure:
     """New mount, PID, IPC and network namespaces of these users. Create it before any thread. It
     also restricts the system calls of this process, which Podman inherits. Raises OSError."""
 
-    def __init__(self, users: Users, mounts: Sequence[Mount], storage: configuration.Storage) -> None:
-        self.users = users
+    def __init__(
+        self, users: Users, mounts: Sequence[Mount], storage: configuration.Storage, cards: CardPlan | None = None
+    ) -> None:
+        self.users, self.cards = users, cards
         self._variables = configuration.variables(HOME) | _ROOTLESS | {"TMPDIR": TEMPORARY}
         os.umask(0o022)
-        install_filter(system_calls.container_program(os.uname().machine))
+        install_filter(system_calls.container_program(os.uname().machine, has_gpu=cards is not None))
         for mount in mounts:
             if mount.is_writable and mount.lock is None:
                 os.makedirs(os.path.dirname(mount.source), 0o700, exist_ok=True)
@@ -56,6 +60,10 @@ class Enclosure:
         # Process 1 closes its files before the others have ended, but `unshare` outlasts them all.
         # In a group of its own, it is not killed with the runner, and ends with its input.
         locks = [mount.lock for mount in mounts if mount.lock is not None]
+        if cards is not None:
+            locks += cards.held
+            hidden = [path for path in cards.sources if path.startswith(_HIDDEN)]  # they keep their owners
+            mounts = [*mounts, *(Mount(path, path, is_writable=True) for path in hidden)]
         self._process = subprocess.Popen(
             ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc", "--net", "--ipc", *WAIT],
             stdin=subprocess.PIPE,
@@ -67,6 +75,8 @@ class Enclosure:
             preexec_fn=lambda: _prepare(users, mounts, storage),
         )
         await_pid(self._process)
+        if cards is not None:
+            self.write(CDI_FILE, cards.cdi_text)
 
     def __enter__(self) -> Self:
         return self
@@ -126,10 +136,16 @@ def _mount(root_id: int, mounts: Sequence[Mount], storage: configuration.Storage
     namespaces.create(namespaces.MOUNTS)
     namespaces.keep_mounts_private()
     sources = [os.open(mount.source, os.O_PATH) for mount in mounts]  # the next mounts may hide them
-    for folder in ("/run", "/dev/shm"):
+    for folder in _HIDDEN:
         namespaces.mount_tmpfs(folder, f"{_TMPFS},uid={root_id},gid={root_id}")
-    for folder in (TEMPORARY, *(mount.target for mount in mounts)):
-        os.makedirs(folder, exist_ok=True)
+    for folder in (TEMPORARY, os.path.dirname(CDI_FILE)):
+        os.makedirs(folder)
+    for source, mount in zip(sources, mounts, strict=True):
+        if os.path.isdir(f"/proc/self/fd/{source}"):
+            os.makedirs(mount.target, exist_ok=True)
+        else:  # such as a driver's socket
+            os.makedirs(os.path.dirname(mount.target), exist_ok=True)
+            Path(mount.target).touch()
     configuration.write(Path(HOME), HOME, storage)
     for path in Path("/run").rglob("*"):
         os.chown(path, root_id, root_id)

@@ -88,6 +88,10 @@ class Meter:
             while ticks == self._cpu_ticks and time.monotonic() < due_s:
                 time.sleep(FILES_INTERVAL_S)
 
+    def has_open(self, paths: Container[str]) -> bool:
+        """Whether any process has one of these files open now."""
+        return any(name in paths for files in self._of_each(_open_files) for name in files.values())
+
     def _memory_bytes(self) -> int:
         """Pages that forked workers share count once."""
         resident = sum(self._of_each(_resident_bytes))
@@ -205,11 +209,19 @@ def _living_thread(process: str) -> str:
 
 def _unlinked_files(process: str) -> dict[tuple[bool, int], int]:
     """The size of each open file without a name, by whether it is in memory, and its inode."""
-    sizes, descriptors = {}, f"{_living_thread(process)}/fd"
-    for descriptor in os.listdir(descriptors):
-        with suppress(*ENDED):
-            name = os.readlink(f"{descriptors}/{descriptor}")
-            if name.endswith(" (deleted)") and not name.startswith("/dev/shm/"):
-                found = os.stat(f"{descriptors}/{descriptor}")
+    sizes = {}
+    for link, name in _open_files(process).items():
+        if name.endswith(" (deleted)") and not name.startswith("/dev/shm/"):
+            with suppress(*ENDED):
+                found = os.stat(link)
                 sizes[name.startswith("/memfd:"), found.st_ino] = found.st_blocks * 512
     return sizes
+
+
+def _open_files(process: str) -> dict[str, str]:
+    """Their paths in the container, by their links in /proc."""
+    names, descriptors = {}, f"{_living_thread(process)}/fd"
+    for descriptor in os.listdir(descriptors):
+        with suppress(*ENDED):
+            names[f"{descriptors}/{descriptor}"] = os.readlink(f"{descriptors}/{descriptor}")
+    return names

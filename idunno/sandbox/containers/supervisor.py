@@ -19,7 +19,8 @@ from typing import Final
 
 from idunno.ipc import refusals as refusals_file
 from idunno.models.hosted.link_advice import Caller
-from idunno.sandbox.child.container import ContainerPlan, Start, Started, helper_command, send
+from idunno.sandbox.cards.plan import CardPlan
+from idunno.sandbox.child.container import CARDS, ContainerPlan, Start, Started, helper_command, send
 from idunno.sandbox.child.container_usage import UsageFile
 from idunno.sandbox.containers import creation, stopping
 from idunno.sandbox.containers.enclosure import Enclosure
@@ -60,7 +61,9 @@ class Supervisor:
             return
         start = Start(*json.loads(line))
         _begin(self._run, start)
-        if lines.readline():
+        while (line := lines.readline()) and json.loads(line) == CARDS:
+            send(self._link, self._meter.has_open(CardPlan(*self._plan.cards).files))
+        if line:
             number = stopping.signal_number(start.stop_signal or self._image.stop_signal)
             _begin(stopping.terminate, creation.first_process(self._enclosure), number, self._killed_in_order.set)
         while lines.read1():
@@ -75,9 +78,9 @@ class Supervisor:
             send(self._link, Started(str(error)))
             return
         first, usage = creation.first_process(self._enclosure), UsageFile(self._plan.usage)
-        meter = Meter(first, self._plan.scratch, usage, self._image.working_directory, self._links)
-        _begin(meter.watch_processes)
-        _begin(meter.watch_files)
+        self._meter = Meter(first, self._plan.scratch, usage, self._image.working_directory, self._links)
+        _begin(self._meter.watch_processes)
+        _begin(self._meter.watch_files)
         _begin(replaced_links.watch, list(self._links.values()))
         send(self._link, Started(relayed=[os.fstat(one.fileno()).st_ino for one in inside]))
         output.join()
@@ -197,7 +200,8 @@ def main(encoded: str) -> None:
     os.nice(plan.nice)
     try:
         volume = VolumeMount(*plan.volume) if plan.volume else None
-        enclosure = creation.enclosure_for(new_users(), plan.scratch, plan.images, volume)
+        cards = CardPlan(*plan.cards) if plan.cards else None
+        enclosure = creation.enclosure_for(new_users(), plan.scratch, plan.images, volume, cards)
         Supervisor(plan, socket.socket(fileno=0), enclosure).serve()
     except OSError as error:
         sys.exit(f"this node cannot run a container: {error}; `idunno doctor` on its machine names the fix")

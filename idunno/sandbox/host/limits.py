@@ -30,7 +30,8 @@ DISK_RESERVE: Final = 1024**3
 DISK_QUOTA_MIN: Final = 16 * 1024**2
 """A process may always write this many bytes."""
 CONTAINER_THREADS_MAX: Final = 2_048
-"""Over all its processes. Podman has the same default."""
+"""Over all its processes. Podman has the same default. Each GPU adds as many, since engines have a
+process for each, with several pools of a thread for each core."""
 PRINT_WINDOW_S: Final = 10.0
 PRINTED_BYTES_MAX: Final = 20_000_000
 PRINTED_LINES_MAX: Final = 200_000
@@ -44,6 +45,7 @@ class Limits(NamedTuple):
     disk_bytes: int = 4 * 10**9
     threads: int = max(256, 8 * (os.cpu_count() or 1))
     disk_setting: str = "sandbox_disk"  # where `disk_bytes` comes from
+    container_threads: int = CONTAINER_THREADS_MAX
 
 
 class PrintMeter:
@@ -120,8 +122,8 @@ async def exceeded_limit(
             return why
         if threads > limits.threads:
             return f"it started {threads} threads, and may have {limits.threads}"
-        if container.threads > CONTAINER_THREADS_MAX:
-            return f"it started {container.threads} processes and threads, and may have {CONTAINER_THREADS_MAX}"
+        if container.threads > limits.container_threads:
+            return f"it started {container.threads} processes and threads, and may have {limits.container_threads}"
         pause_s = BUSY_S if has_worked else until_beat_s(IDLE_S)
         await asyncio.sleep(max(POLL_MIN_S, min(pause_s, left / MEMORY_BYTES_PER_S)))
 

@@ -23,8 +23,11 @@ from typing import TYPE_CHECKING, Final
 from idunno.base.tasks import in_thread
 from idunno.ipc.control import MODEL_NICE
 from idunno.ipc.spawn import HASH_SEED, INHERITED, VARIABLES
+from idunno.models.hosted.cards import NO_CARDS, Cards
 from idunno.models.hosted.devices import Gpu
 from idunno.models.hosted.volumes import SIZE_MAX
+from idunno.sandbox.cards.hold import CardHold
+from idunno.sandbox.cards.plan import CardPlan
 from idunno.sandbox.child import java, launcher
 from idunno.sandbox.child.container_usage import Usage, UsageFile
 from idunno.sandbox.child.readable import holder_of, node_python
@@ -78,6 +81,20 @@ class ContainerFiles:
     def __init__(self, podman: Podman) -> None:
         self._podman, self._scratch = podman, podman.new_scratch()
         self.usage = UsageFile()
+        self._hold: CardHold | None = None
+        self._cards: CardPlan | None = None
+
+    @property
+    def descriptors(self) -> list[int]:
+        """Those that its process inherits."""
+        return [self.usage.descriptor, *(self._cards.held if self._cards else ())]
+
+    async def take_cards(self, directory: str, cards: Cards) -> None:
+        """`directory`: the node's. Raises OSError."""
+        planned = await asyncio.to_thread(_planned, cards)
+        self._hold = CardHold(directory, cards)
+        await self._hold.take()
+        self._cards = planned._replace(held=self._hold.descriptors)
 
     def added_to(
         self,
@@ -102,12 +119,21 @@ class ContainerFiles:
             volume or (),
             memory_bytes,
             links,
+            self._cards or (),
         )
         return plan._replace(container=container, network=True, ports=(), volume="")
 
     async def remove(self) -> None:
         self.usage.close()
+        if self._hold is not None:
+            await self._hold.close()
         await self._podman.remove(self._scratch)
+
+
+def _planned(cards: Cards) -> CardPlan:
+    from idunno.sandbox.cards.cdi import plan_for  # PyYAML would slow the node's start
+
+    return plan_for(cards.gpus)
 
 
 class Sandbox:
@@ -279,6 +305,7 @@ class Sandboxes:
         listens: bool = False,
         gpu: Gpu | None = None,
         image: str = "",
+        cards: Cards = NO_CARDS,
         memory_limit: int = 0,
         links: Sequence[tuple[str, int, int]] = (),
         volume: VolumeMount | None = None,
@@ -293,6 +320,7 @@ class Sandboxes:
         one that it may use. `ports`: its `network` has only these, over TCP. `image`: that of its
         container. `memory_limit`: as in Sandbox, for the size of that one's /dev/shm. `forks`: the
         server that forks it; None: it is a new interpreter. `links`: as in ContainerPlan.
+        `cards`: the GPUs of its container, which starts when earlier ones have left them.
         """
         loop, limits = asyncio.get_running_loop(), limits or self.limits
         folder = await self._folders.fixed(volume.model) if volume and not image else self._folders.new()
@@ -329,10 +357,13 @@ class Sandboxes:
         try:
             container = ContainerFiles(self.podman) if image else None
             if container is not None:
+                if cards.gpus:
+                    await container.take_cards(self.directory, cards)
+                    limits = limits._replace(container_threads=limits.container_threads * (1 + len(cards.gpus)))
                 plan = container.added_to(
                     plan, image, volume, min(memory_limit or limits.memory_bytes, limits.memory_bytes), links
                 )
-                inherited = (*inherited, container.usage.descriptor, *(channel for _, _, channel in links))
+                inherited = (*inherited, *container.descriptors, *(channel for _, _, channel in links))
             supervisor = supervise_connects() if plan.ports and self._is_confined else None
             if supervisor is not None:
                 plan, inherited = plan._replace(supervisor=supervisor.fileno()), (*inherited, supervisor.fileno())

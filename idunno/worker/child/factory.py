@@ -44,6 +44,7 @@ class ChildFactory:
                 listens=spec.listens,
                 gpu=spec.gpu,
                 image=spec.image,
+                cards=spec.cards,
                 memory_limit=spec.settings.memory_bytes,
                 links=() if channel is None else _links_of(spec, channel),
                 volume=spec.volume,

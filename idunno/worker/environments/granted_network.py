@@ -44,8 +44,9 @@ class GrantedNetwork:
     def opened(self, assignment: Assignment, ports: tuple[int, ...], *, is_admin: bool) -> Iterator[Network]:
         """`is_admin`: the version's deployer is one. Raises ModelFailed."""
         of_kind = kind(assignment.runtime)
-        if of_kind.listens or not of_kind.runs_code or assignment.needs.gpu:
-            what = "on a GPU" if assignment.needs.gpu else f"of kind {of_kind.name}"
+        is_sandboxed_on_gpu = assignment.needs.gpu and not assignment.needs.container
+        if of_kind.listens or not of_kind.runs_code or is_sandboxed_on_gpu:
+            what = "on a GPU" if is_sandboxed_on_gpu else f"of kind {of_kind.name}"
             raise Unresolvable(f"a model {what} cannot have a network: deploy it without ports")
         if not self.support.takes(is_container=bool(assignment.needs.container), is_admin=is_admin):
             step = remedy(has_relay=self.support.has_relay, is_app=assignment.runtime == WEB)

@@ -38,6 +38,10 @@ _NEEDS_A_HOST: Final = (
     "its pages link to paths that begin with /, which a browser does not find below /web/: "
     "open them at the address with `.localhost`, or at a host name (`idunno domain set DOMAIN`)"
 )
+_ON_CPU: Final = (
+    "no process of the container has opened its GPU, so it may compute on the CPU: unless the app opens it later, "
+    "use an image that is built with CUDA, and see `idunno logs` for why it finds no device"
+)
 
 
 def load_container(setup: Setup, settings: Container, container: AppContainer) -> Predictor:
@@ -57,12 +61,14 @@ def load_container(setup: Setup, settings: Container, container: AppContainer) -
     if files.launch.engine is not None:
         relay = EngineRelay(files.launch.engine, setup, server.address, loop)
         relay.await_model(container, deadline_s)
+        warnings += [_ON_CPU] * container.ignores_its_gpus()
         predictor = relay.predictor(ContainerApp(container, server.address, setup, loop))
         return replace(predictor, warnings=warnings, port=server.address[1])
     app, route = ContainerApp(container, server.address, setup, loop), files.launch.route
     if route and setup.hosts:
         choose_name(app, route, setup.hosts)
     fields = checked_fields(app, route, warnings) if route and setup.signature is None else {}
+    warnings += [_ON_CPU] * container.ignores_its_gpus()
     return replace(predictor_of(app, route, fields, warnings), port=server.address[1])
 
 

@@ -46,6 +46,9 @@ class FakeContainer:
     def cpu_s(self):
         return 0.0
 
+    def ignores_its_gpus(self):
+        return False
+
     def wait(self, timeout_s=None):
         with suppress(subprocess.TimeoutExpired):
             status = self.process.wait(timeout_s)

@@ -1,0 +1,1 @@
+"""Gives a container its GPUs."""
