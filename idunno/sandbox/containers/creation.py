@@ -34,6 +34,8 @@ _FIRST_PID: Final = f"{HOME}/first.pid"
 _VARIABLE_NAME: Final = re.compile(r"[\w.-]+")
 _UNMAPPED_USER: Final = re.compile(r"(setup user|set[ug]id|setgroups).*(invalid argument|unmapped)")
 _ROOT: Final = f"{HOME}/storage"
+SCRATCH: Final = f"{_ROOT}/overlay"
+"""Where the enclosure has its folder on the disk."""
 NEVER_STARTED: Final = ("--pull=never", "--network=none", "--image-volume=ignore", "--entrypoint=none")
 """The options for a container of which only the files are read."""
 INIT: Final = ("/bin/sh", "-c", '(exec "$@"); exit', "init")
@@ -73,7 +75,7 @@ def enclosure_for(
     users: Users, scratch: str, images: str = "", volume: VolumeMount | None = None, cards: CardPlan | None = None
 ) -> Enclosure:
     """Of all that Podman writes, only the container's layer is on the disk. Raises OSError."""
-    layer = Mount(scratch, f"{_ROOT}/overlay", is_writable=True)
+    layer = Mount(scratch, SCRATCH, is_writable=True)
     if not images:
         return Enclosure(users, [layer], Storage(_ROOT), cards)
     mounts = [layer, Mount(images, IMAGES)]
