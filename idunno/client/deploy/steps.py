@@ -13,12 +13,13 @@ from idunno.client.deploy.dropping import keep_options
 from idunno.client.deploy.fetched import add_fetched
 from idunno.client.deploy.finding import find_source, with_locality
 from idunno.client.deploy.hint import Hint, hinting, warn_of_needs
-from idunno.client.deploy.planning import plan_version
+from idunno.client.deploy.planning import VersionPlan, plan_version
 from idunno.client.deploy.reporting import report_version
 from idunno.client.deploy.request import DeployRequest, Listener
 from idunno.client.deploy.submitting import attach_reference, submit_version, upload_files
 from idunno.client.deploy.waiting import await_version
 from idunno.features.secrets.client.deploying import with_secrets
+from idunno.models.timeouts import GPU_LOAD_S
 from idunno.planner.projects.survey import surveying
 from idunno.scheduler.api.calls import ModelInfo
 
@@ -52,7 +53,7 @@ async def _steps(client: Base, request: DeployRequest, listener: Listener, hint:
             await warn_of_needs(hint, source.found, listener)
         plan = await plan_version(client, request, checked, source)
         announce_plan(plan, listener)
-        deadline = client._deadline(DEPLOY_S + checked.provisions.config.load_timeout)
+        deadline = client._deadline(DEPLOY_S + _loads_s(plan))
         upload = await upload_files(client, plan, deadline, listener)
     submitted = await submit_version(client, plan, upload, deadline, listener)
     async with AsyncExitStack() as stops:
@@ -64,3 +65,13 @@ async def _steps(client: Base, request: DeployRequest, listener: Listener, hint:
     await report_version(client, plan, info, submitted.former_owner, deadline, listener)
     await attach_reference(client, request, info.version, listener)
     return info
+
+
+def _loads_s(plan: VersionPlan) -> float:
+    """The time for slow loads. On GPUs, a rollout replaces one replica after the other."""
+    set_s = plan.spec.config.load_timeout
+    if not plan.needs.resolved(plan.request.project.inherited).gpus:
+        return set_s
+    counts = plan.replicas.counts.before(plan.spec.counts)
+    each_s = set_s or plan.source.found.run_files.toml.load_timeout_s or GPU_LOAD_S
+    return each_s * max(1, counts.wanted, counts.minimum)
