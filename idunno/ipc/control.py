@@ -146,6 +146,7 @@ class Run(msgspec.Struct, frozen=True, tag="run"):
     has_neighbours: bool = False  # the file also has the rows `around` these
     with_notes: bool = False  # the result has the model's notes on all rows
     turn_s: float = math.inf  # after about this long, the child responds with Paused
+    name: str = ""  # a unique one, if an Upcoming may refer to it
 
 
 class Resume(msgspec.Struct, frozen=True, tag="resume"):
@@ -265,9 +266,11 @@ class SelfTest(msgspec.Struct, frozen=True, tag="self-test"):
 
 
 class Upcoming(msgspec.Struct, frozen=True, tag="upcoming"):
-    """The Run that will probably be the next. The child may begin its first rows."""
+    """The rows of the same job and file that will probably run next. The child may begin them."""
 
-    run: Run
+    after: str  # the name of the Run, which may also come later or have ended
+    first: int
+    last: int
 
 
 class Stop(msgspec.Struct, frozen=True, tag="stop"):

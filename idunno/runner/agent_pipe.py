@@ -9,14 +9,14 @@ import os
 import select
 
 from idunno.ipc import control
-from idunno.ipc.control import End, Request, Run, Stop, Upcoming
+from idunno.ipc.control import End, Request, Stop, Upcoming
 
 
 class AgentPipe:
     def __init__(self, descriptor: int) -> None:
         self.descriptor = descriptor
         self._has_ended = False
-        self._upcoming: Run | None = None
+        self._upcoming: Upcoming | None = None
 
     def fileno(self) -> int:
         return self.descriptor
@@ -33,13 +33,12 @@ class AgentPipe:
             self._has_ended = True
             return None
         if isinstance(message, Upcoming):
-            self._upcoming = message.run
+            self._upcoming = message
         return message
 
-    def take_upcoming(self) -> Run | None:
-        """The task that the agent has last announced, once."""
-        upcoming, self._upcoming = self._upcoming, None
-        return upcoming
+    def upcoming(self) -> Upcoming | None:
+        """The agent's last such message."""
+        return self._upcoming
 
     def stopped(self) -> bool:
         """Whether the agent sent Stop or End."""

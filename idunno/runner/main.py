@@ -555,7 +555,7 @@ def main() -> None:
         responses.flush()
         return work.await_turn()
 
-    runner = ModelRunner(work.pause, work.slicer, work.in_thread, Turns(await_turn), Ahead(pipe.take_upcoming))
+    runner = ModelRunner(work.pause, work.slicer, work.in_thread, Turns(await_turn), Ahead(pipe.upcoming))
     if len(sys.argv) > 1:
         channel, page = map(int, sys.argv[1:])
         sys.setswitchinterval(GIL_SWITCH_S)

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from idunno.inputs.common.rows import Bad, Chunk
-from idunno.ipc.control import Run
+from idunno.ipc.control import Upcoming
 from idunno.runner.batching.joining import join
 from idunno.runner.interface.model import Results
 from idunno.runner.interface.stepwise import JobRows
@@ -39,10 +39,10 @@ class BegunChunk(NamedTuple):
 
 
 class Ahead:
-    """`take_upcoming` returns the task that the agent has announced since its last call."""
+    """`upcoming` returns the agent's last announcement."""
 
-    def __init__(self, take_upcoming: Callable[[], Run | None] = lambda: None) -> None:
-        self.take_upcoming = take_upcoming
+    def __init__(self, upcoming: Callable[[], Upcoming | None] = lambda: None) -> None:
+        self.upcoming = upcoming
         self.begun: BegunChunk | None = None
 
     def take(self, place: Place) -> BegunChunk | None:

@@ -87,17 +87,13 @@ class Tasks:
             handler, step_s = handler_of(model, api, model.context()), timeouts.call_s(model.signature)
             lines = api_lines.LineRunner(handler, step_s, self.pause, self.slicer, self.in_thread)
             return lines.run(task, model.signature.concurrency)
-        encoder = BlockEncoder(columnar=chosen.columnar, typed=chosen.typed)
-        return self.open(model, task, None if task.only_timed else observer).run(encoder)
-
-    def open(self, model: BatchedModel, task: Run, observer: Observer | None = None) -> Task:
-        """Raises InvalidArgument, OSError."""
         if task.rules and task.rules != rules_of(model.signature):
             raise InvalidArgument("the model's input signature changed while the job was running: submit the job again")
         if not 0 <= task.first < task.last:
             raise InvalidArgument(f"a task has at least one row, not [{task.first}, {task.last})")
         source = self.sources.open(task, model.signature, task.rules, plans.decode(task.plan))
-        return Task(self, model, task, source, observer)
+        encoder = BlockEncoder(columnar=chosen.columnar, typed=chosen.typed)
+        return Task(self, model, task, source, None if task.only_timed else observer).run(encoder)
 
 
 class Task:
@@ -242,8 +238,9 @@ class Task:
         try:
             if following < task.last:
                 ahead.begun = self._begin(following)
-            elif (upcoming := ahead.take_upcoming()) is not None and _start_of(upcoming) != _start_of(task):
-                ahead.begun = self._tasks.open(self._model, upcoming)._begin(upcoming.first)
+            elif (upcoming := ahead.upcoming()) is not None and upcoming.after == task.name:
+                rows = replace(task, first=upcoming.first, last=upcoming.last)
+                ahead.begun = Task(self._tasks, self._model, rows, self._source, None)._begin(rows.first)
         except (IdunnoError, OSError):  # that chunk reports it when its turn comes
             return False
         return True
@@ -320,10 +317,6 @@ class Task:
             raise RowsInteract
         else:
             self._tasks.verdict = self._task.path, found
-
-
-def _start_of(task: Run) -> tuple[str, bytes, int]:
-    return task.path, task.options, task.first
 
 
 def _columns(chunk: Chunk, plan: Plan, signature: Signature) -> int:

@@ -257,9 +257,9 @@ class ChildRunner:
         result = await self._call(await self._shared(own), TaskResult, "finish a task", timeout_s)
         return await self._take_result(request, result)
 
-    def announce(self, upcoming: Run) -> None:
+    def announce(self, upcoming: control.Upcoming) -> None:
         if self.alive and not self._stdin.is_closing():
-            self._stdin.write(control.encode(control.Upcoming(upcoming)))
+            self._stdin.write(control.encode(upcoming))
 
     async def run_in_turns(self, request: Run, next_turn: NextTurn, *, timeout_s: float) -> TaskResult:
         now_s = asyncio.get_running_loop().time

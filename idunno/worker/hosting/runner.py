@@ -32,6 +32,7 @@ from idunno.ipc.control import (
     Surveyed,
     TaskResult,
     UniteKept,
+    Upcoming,
 )
 from idunno.models.signature import Signature
 from idunno.worker.core.process_spec import NO_SETTINGS, PLAIN_PROCESS, Fetched, ProcessSettings, ProcessSpec
@@ -131,8 +132,8 @@ class Runner(Protocol):
         """As `run`, with a pause after each turn. The pauses do not count in the timeout."""
         ...
 
-    def announce(self, upcoming: Run) -> None:
-        """Name the next task. Only for the holder of the process, in a `run` or before it."""
+    def announce(self, upcoming: Upcoming) -> None:
+        """Only for the holder of the process, in a `run` or before it."""
         ...
 
     async def inspect(self, request: Inspect | UniteKept, *, timeout_s: float) -> Inspected: ...

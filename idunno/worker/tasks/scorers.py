@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import ModelFailed
 from idunno.base.text import NOTE_CHARACTERS_MAX, join_notes, one_line
-from idunno.ipc.control import RowCount, Sample, Sampled, Survey, TaskResult
+from idunno.ipc.control import RowCount, Sample, Sampled, Survey, TaskResult, Upcoming
 from idunno.jobs.cost import CALL_QUERIES, Cost, CostProbe
 from idunno.models import options, plans
 from idunno.models.openai import GENERATING
@@ -124,9 +124,7 @@ class OneModel:
         state, lease = self._state, self._lease
         if not lease.poison:
             state.group = (lease.job, self._host.key, file.path)  # a large input has a file for each stretch
-        request = file.request(self.reader_counts()[0], range(lease.first, lease.last), self._out_path)
-        if self._looks_ahead:
-            state.upcoming = request
+        if is_engine(self._host):
             self._announce_next()
         async with state.slot(self._host):
             if state.group_result is not None:
@@ -135,23 +133,20 @@ class OneModel:
             async with self._session(plans.decode(lease.plan).one_call) as session:
                 others = self._companions() if state.group else []
                 more = [(other.lease.first, other.lease.last) for other in others]
+                request = file.request(self.reader_counts()[0], range(lease.first, lease.last), self._out_path)
                 request = replace(request, inline=INLINE_BYTES_MAX, more=more, has_neighbours=state.has_neighbours)
                 with self._hearing_of_next(session):
-                    result = await session.run(request, file.row_s)
+                    result = await session.run(replace(request, name=state.out_path), file.row_s)
                 for other, own in zip(others, result.more, strict=False):
                     is_complete = own.done + own.errors == other.lease.last - other.lease.first
                     if is_complete and own.signature is None and not own.short:
                         other.group_result = own
                 return result
 
-    @property
-    def _looks_ahead(self) -> bool:
-        """Whether its process begins the next task's rows beside this one's last."""
-        return is_engine(self._host) and self._host.is_stepwise and not (self._api or self._lease.poison)
-
     @contextmanager
     def _hearing_of_next(self, session: ModelSession) -> Iterator[None]:
-        if self._looks_ahead:
+        """An engine's process begins the next task's rows beside this one's last."""
+        if is_engine(self._host) and self._host.is_stepwise and self._state.group and not self._api:
             self._state.announce = session.announce
             self._announce_next()
         try:
@@ -160,13 +155,13 @@ class OneModel:
             self._state.announce = None
 
     def _announce_next(self) -> None:
-        """Pair the model's oldest waiting task with its oldest running one."""
-        tasks = [one for one in self._state.context.all_tasks() if one.ticket.model == self._host.key]
-        waiting = next((one for one in tasks if one.upcoming and one.phase == "queued"), None)
-        running = next((one for one in tasks if one.announce), None)
-        if waiting and waiting.upcoming and running and running.announce:
-            running.announce(waiting.upcoming)
-            running.announce = waiting.upcoming = None
+        """Pair the group's oldest waiting task with its oldest running one."""
+        tasks = [one for one in self._state.context.all_tasks() if one.group == self._state.group]
+        running = next((one for one in tasks if one.announce is not None), None)
+        waiting = next((one for one in tasks if one.phase == "queued" and not one.is_announced), None)
+        if running is not None and running.announce is not None and waiting is not None:
+            running.announce(Upcoming(running.out_path, waiting.lease.first, waiting.lease.last))
+            running.announce, waiting.is_announced = None, True
 
     def _companions(self) -> list[TaskState]:
         """The waiting tasks that run in this one's request."""

@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from idunno.base.errors import ModelFailed
-from idunno.ipc.control import Count, RowCount, Run, Sample, Sampled, Survey, TaskResult
+from idunno.ipc.control import Count, RowCount, Run, Sample, Sampled, Survey, TaskResult, Upcoming
 from idunno.jobs.datasets.pieces import Scoring
 from idunno.models import plans
 from idunno.worker.hosting.host import ModelHost
@@ -76,7 +76,7 @@ class ModelSession:
                     raise
                 request = replace(request, crashes=request.crashes + 1)
 
-    def announce(self, upcoming: Run) -> None:
+    def announce(self, upcoming: Upcoming) -> None:
         if self._processes.runner is not None:
             self._processes.runner.announce(upcoming)
 

@@ -12,7 +12,7 @@ import msgspec
 from idunno.base.disk import Buffer, Disk
 from idunno.base.errors import NotReady
 from idunno.base.ids import NodeId
-from idunno.ipc.control import Run, TaskResult
+from idunno.ipc.control import TaskResult, Upcoming
 from idunno.scheduler.core.common.messages import Lease
 from idunno.scheduler.core.dispatch.queues import PLAN
 from idunno.sdfs.client.file_client import FileClient
@@ -94,8 +94,8 @@ class TaskState:
         self.has_file = True  # an output file may exist, and must be removed
         self.group: tuple[object, ...] = ()  # equal for tasks that may run in one request
         self.group_result: TaskResult | None = None  # its result, if it ran in another task's request
-        self.upcoming: Run | None = None  # its request to an engine, until a process has heard of it
-        self.announce: Callable[[Run], None] | None = None  # set while it has a process that could hear of the next
+        self.is_announced = False  # a process may have begun its rows
+        self.announce: Callable[[Upcoming], None] | None = None  # set while its process could begin another's
 
     def step(self, event: str) -> None:
         """End the present phase, and record its time."""

@@ -147,7 +147,7 @@ class SimRunner:
             if rows:
                 turn_s = await next_turn(count)
 
-    def announce(self, upcoming: Run) -> None:
+    def announce(self, upcoming: object) -> None:
         pass
 
     async def run_in_turns(self, request: Run, next_turn: NextTurn | None, *, timeout_s: float) -> TaskResult:
