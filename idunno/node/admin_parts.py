@@ -133,6 +133,12 @@ class AdminParts(Parts):
                 probe_http=None if self.serving is None else self.serving.probe,
                 invite=None if self.serving is None else self.serving.invitations.for_check,
             ).on_datagram
+        if platform.sandboxes is not None:
             GpuChecks(
-                self.context, platform.discovered, platform.spawn_runner, unconfined=self.user_code.of_models.unconfined
+                self.context,
+                platform.discovered,
+                platform.spawn_runner,
+                platform.sandboxes,
+                containers=self.config.containers,
+                unconfined=self.user_code.of_models.unconfined,
             )

@@ -12,7 +12,9 @@ from idunno.wire.calls import Method, Role
 
 TRIAL_S: Final = 60.0
 """For the tiny model on one GPU. A first start of CUDA reads a gigabyte of libraries."""
-CHECK_S: Final = TRIAL_S + 45.0
+CONTAINER_TRIAL_S: Final = 60.0
+"""For the driver's start in a container. All cards of a machine are tried at once."""
+CHECK_S: Final = TRIAL_S + CONTAINER_TRIAL_S + 45.0
 """For a node's check, with the start and the end of its processes."""
 
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from idunno.features.gpus.core.readings import Reading
 from idunno.features.gpus.core.settings import GpuSettings
 from idunno.features.gpus.service import meter
-from idunno.features.gpus.service.checks import try_gpu
+from idunno.features.gpus.service.checks import try_model
 from idunno.features.gpus.service.discovery import discover
 from idunno.models.hosted.devices import Device, Gpu
 from idunno.sandbox.host.sandboxes import Sandboxes
@@ -37,6 +37,7 @@ def test_each_card_is_usable_or_has_its_reason(with_stub, tmp_path):
     found = find()
     good, without_memory, divided, lost = found.gpus
     assert found.usable == (good,)
+    assert not found.runs_onnx
     assert (good.device.name, good.device.memory_bytes, good.driver) == ("Stub 0", 8 * 10**9, "NVIDIA 580.1")
     assert good.files[-1] == str(tmp_path / "nvidia7")  # by its minor number, not its index
     assert "set gpu_memory" in without_memory.problem
@@ -49,7 +50,9 @@ def test_each_card_is_usable_or_has_its_reason(with_stub, tmp_path):
     assert "nvidia7 is missing" in found.gpus[0].problem
 
     (tmp_path / "onnxruntime").mkdir()
-    assert "contains the node's directory" in find(packages=str(tmp_path)).gpus[0].problem
+    found = find(packages=str(tmp_path))
+    assert found.runs_onnx
+    assert "contains the node's directory" in found.gpus[0].problem
 
 
 @pytest.mark.parametrize(
@@ -74,9 +77,9 @@ def test_a_broken_driver_leaves_the_node_without_gpus(with_stub, on_init, timeou
 async def test_doctor_names_the_step_that_fails(with_stub, tmp_path, cu_init, card, failure):
     found = with_stub(cu_init=cu_init)()
     gpu = replace(found.gpus[0], variables=found.gpus[card].variables)
-    finding = await try_gpu("n1", gpu, ChildFactory(Sandboxes(str(tmp_path / "node"))), found.versions)
+    finding = await try_model("n1", gpu, ChildFactory(Sandboxes(str(tmp_path / "node"))))
     assert failure in finding.text
-    assert "driver: NVIDIA 580.1" in finding.report
+    assert "sandbox, device files" in finding.report[0]
 
 
 CARDS = [f"cuda:GPU-00000000-0000-0000-0000-{number:012}" for number in (0, 1, 3)]

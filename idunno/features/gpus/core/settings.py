@@ -19,6 +19,7 @@ class Discovered(msgspec.Struct, frozen=True):
     gpus: tuple[Gpu, ...] = ()
     problems: tuple[str, ...] = ()  # each with what to do
     versions: dict[str, str] = {}  # of the system and the packages, for a report
+    runs_onnx: bool = True  # False: it has no onnxruntime for them, so they are for containers
 
     @property
     def usable(self) -> tuple[Gpu, ...]:

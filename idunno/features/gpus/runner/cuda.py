@@ -5,7 +5,6 @@ from __future__ import annotations
 import ctypes
 import os
 import sys
-import uuid
 from collections.abc import Callable
 from importlib.util import find_spec
 from typing import Any, Final
@@ -13,6 +12,7 @@ from typing import Any, Final
 from idunno.base.errors import ModelFailed
 from idunno.base.installing.python import extra_command, python_command
 from idunno.features.gpus.core.readings import Reading
+from idunno.features.gpus.runner import libcuda
 from idunno.models.hosted.devices import CUDA, Device, Gpu
 
 PROVIDER: Final = "CUDAExecutionProvider"
@@ -46,29 +46,20 @@ def discover() -> list[Gpu]:
     if not count:
         raise ModelFailed("NVIDIA's driver finds no card: see `nvidia-smi`")
     if not os.path.exists(f"{DEVICE_PREFIX}-uvm"):  # after a boot, the first use of CUDA creates it
-        ctypes.CDLL("libcuda.so.1").cuInit(0)  # if that fails, the node reports the missing file
+        ctypes.CDLL(libcuda.NAME).cuInit(0)  # if that fails, the node reports the missing file
     return [_card(index, driver) for index in range(count)]
 
 
+def has_provider() -> bool:
+    """Whether the node's own onnxruntime is built with CUDA. Importing it would take a second."""
+    package = find_spec("onnxruntime")
+    folders = (package and package.submodule_search_locations) or ()
+    return any(os.path.exists(f"{folder}/capi/libonnxruntime_providers_cuda.so") for folder in folders)
+
+
 def start_driver() -> list[Device]:
-    library = ctypes.CDLL("libcuda.so.1")
-
-    def call(function: str, *arguments: object) -> None:
-        if status := getattr(library, function)(*arguments):
-            hint = ", a failed system call: the sandbox may be too narrow for this driver" if status == 304 else ""
-            raise ModelFailed(f"{function} returned error {status}{hint}")
-
-    def device(index: int) -> Device:
-        handle, name, identity = ctypes.c_int(), ctypes.create_string_buffer(256), ctypes.create_string_buffer(16)
-        call("cuDeviceGet", ctypes.byref(handle), index)
-        call("cuDeviceGetName", name, len(name), handle)
-        call("cuDeviceGetUuid", identity, handle)
-        return Device(f"{CUDA}:GPU-{uuid.UUID(bytes=identity.raw)}", name.value.decode(errors="replace"), CUDA, 0)
-
-    count = ctypes.c_int()
-    call("cuInit", 0)
-    call("cuDeviceGetCount", ctypes.byref(count))
-    return list(map(device, range(count.value)))
+    cards = libcuda.visible_cards(ctypes.CDLL(libcuda.NAME))
+    return [Device(f"{CUDA}:{identity}", name, CUDA, 0) for identity, name in cards.items()]
 
 
 def load_provider() -> None:
@@ -76,7 +67,9 @@ def load_provider() -> None:
 
     ort.preload_dlls()
     if PROVIDER not in ort.get_available_providers():
-        raise ModelFailed(f"this onnxruntime is built without CUDA: {FALLBACK_ADVICE}")
+        raise ModelFailed(
+            f"this onnxruntime is built without CUDA, so the node's GPUs serve only containers: {FALLBACK_ADVICE}"
+        )
 
 
 def open_session(model: str | bytes, options: Any, cpu_nodes: list[str]) -> Any:

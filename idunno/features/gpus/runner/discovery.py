@@ -14,7 +14,9 @@ import msgspec
 from idunno.base.errors import ModelFailed
 from idunno.base.version import VERSION
 from idunno.features.gpus.core.settings import Discovered
+from idunno.features.gpus.runner import cuda
 from idunno.features.gpus.runner.backend import backend_named
+from idunno.models.hosted.devices import CUDA
 from idunno.sandbox.child.confine import landlock_version
 
 PACKAGES: Final = ("onnxruntime", "onnxruntime-ep-webgpu", "onnxruntime-gpu", "nvidia-ml-py")
@@ -34,7 +36,8 @@ def main() -> None:
     with os.fdopen(os.dup(1), "wb") as output:
         os.dup2(2, 1)  # drivers print
         try:
-            discovered = Discovered(tuple(backend_named(backend).discover()), versions=versions)
+            runs_onnx = backend != CUDA or bool(packages) or cuda.has_provider()
+            discovered = Discovered(tuple(backend_named(backend).discover()), versions=versions, runs_onnx=runs_onnx)
         except ModelFailed as error:
             discovered = Discovered(problems=(str(error),), versions=versions)
         output.write(msgspec.json.encode(discovered))
