@@ -32,7 +32,7 @@ from idunno.coordinator.state_machine.schema.names import (
     model_of,
     private_directory,
 )
-from idunno.coordinator.state_machine.schema.records import UPSTREAM, ModelFile
+from idunno.coordinator.state_machine.schema.records import UPSTREAM, ModelFile, own_counts
 from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetOutbox, SetSecret, SetTarget
 from idunno.coordinator.state_machine.schema.team_commands import (
     APPLICATION,
@@ -288,8 +288,23 @@ def _check_model(
         _check_addresses(command, actor, machine)
     if isinstance(command, c.Deploy) and command.needs.gpu:
         check_gpu(command.files, actor, machine)
+    if isinstance(command, c.Configure | SetConfig):
+        _check_replica_counts(command, actor, machine)
     if isinstance(command, c.Deploy) and machine.roster.machine_version >= PRIVATE_SINCE:
         _check_private_files(command, actor, machine)
+
+
+def _check_replica_counts(command: c.Configure | SetConfig, actor: Actor, machine: ClusterStateMachine) -> None:
+    """Each further replica reserves GPUs."""
+    if actor.may(Role.ADMIN):
+        return
+    for record in (one for one in machine.versions_in_use(command.model) if one.needs.gpus):
+        if isinstance(command, SetConfig):
+            is_changed = any(command.given.counts) or any(key.endswith("workers") for key in command.unset)
+        else:
+            is_changed = own_counts(record) != (command.workers_wanted, command.workers_min, command.workers_max)
+        if is_changed:
+            raise PermissionDenied(f"the replicas of {command.model} reserve GPUs: ask an admin to change their number")
 
 
 def _check_private_files(command: c.Deploy, actor: Actor, machine: ClusterStateMachine) -> None:

@@ -81,8 +81,12 @@ def check_reserve(machine: MachineState, command: Reserve) -> None:
                 raise Conflict(f"a GPU for {model[:80]} was taken meanwhile: try again, or see `idunno members`")
     for stopped in (one for replica in command.new for one in replica.displaced if one in command.old):
         is_last = all(one.version != stopped.version for one in command.new)
-        if is_last and machine.ledger.needs(model, stopped.version):
-            raise Conflict(f"a job needs the last replica of {model[:80]}: wait for it, or see `idunno jobs`")
+        has_job, is_pinned = (
+            machine.ledger.needs(model, stopped.version),
+            machine.applications.pins(model, stopped.version),
+        )
+        if is_last and (has_job or is_pinned):
+            raise Conflict(f"a job or an application has begun to use the last replica of {model[:80]}: try again")
 
 
 def apply_reserve(machine: MachineState, command: Reserve, new_version: int = NEW_VERSION) -> None:

@@ -140,9 +140,8 @@ def lacking_gpus(machine: MachineState) -> Iterator[Attention]:
     """The deployments with a replica that no free GPU can take."""
     for name, replicas in sorted(machine.registry.all_replicas().items()):
         record = machine.registry.get(name)
-        if fitting.why_none(machine.roster, record):  # it counts as unready
-            continue
-        if why := gpu_room.why_short(machine, record):
+        why = gpu_room.why_short(machine, record)
+        if why and not fitting.why_none(machine.roster, record):  # that has an entry of its own
             level = "soon" if live_replicas(replicas, record.version, machine.roster.present_nodes()) else "now"
             title = f"No GPU is free for {name}"
             yield Attention(level, title, sentence(why), "idunno members", model=name, kind="model-workers")

@@ -123,7 +123,7 @@ def outage_in_words(seconds: float) -> str:
 
 def gpu_outage_in_words(model: str) -> str:
     return (
-        f"warning: an outage of {model} begins: its only replica stops, and requests get 503 until the next version "
+        f"warning: an outage of {model} begins: its last replica stops, and requests get 503 until the next version "
         "has loaded on that GPU. If that fails, the serving version starts again"
     )
 

@@ -23,7 +23,8 @@ class ReplicaKeeper:
     def __init__(self, cluster: Cluster, able: Able) -> None:
         self._cluster, self.able = cluster, able
         self._reports: dict[NodeId, Sequence[ReplicaReport]] = {}
-        self._held: dict[str, Counter[str]] = {}  # by each model with a version for GPUs
+        self._held: dict[str, Counter[str]] = {}  # by each model with a version that reserves GPUs
+        self._onnx_models: dict[str, bool] = {}  # those with a version that takes turns on them
         self._taken = Counter[str]()  # by all of them
 
     @property
@@ -32,24 +33,27 @@ class ReplicaKeeper:
 
     def model_changed(self, model: str) -> list[str]:
         """Returns the models whose room on the GPUs may have changed, the neediest first."""
-        registry, before = self._machine.registry, self._held.pop(model, None)
-        versions = registry.versions(model)
-        if registry.replicas(model) or any(one.needs.gpu for one in versions):
-            self._held[model] = reserved(registry.replicas(model))
-        is_onnx = any(one.needs.gpu and not one.needs.gpus for one in versions)
-        if self._held.get(model) == before and not is_onnx:
+        registry, before = self._machine.registry, self._held.pop(model, Counter[str]())
+        versions, held = registry.versions(model), reserved(registry.replicas(model))
+        if held or any(one.needs.gpus for one in versions):
+            self._held[model] = held
+        was_onnx = self._onnx_models.pop(model, False)
+        if is_onnx := any(one.needs.gpu and not one.needs.gpus for one in versions):
+            self._onnx_models[model] = True
+        if held == before and not (was_onnx or is_onnx):
             return []
-        self._taken = Counter()
-        for held in self._held.values():
-            self._taken.update(held)
-        return sorted(self._held, key=lambda name: (sum(one.is_ready for one in registry.replicas(name)), name))
+        self._taken.update(held)
+        self._taken.subtract(before)
+        reserving = sorted(self._held, key=lambda name: (sum(one.is_ready for one in registry.replicas(name)), name))
+        return reserving if held == before else [*reserving, *self._onnx_models]
 
     def record_reports(self, node: NodeId, reports: Sequence[ReplicaReport]) -> list[str]:
         """Returns the models to check."""
-        if self._reports.get(node) == reports:
-            return []
-        self._reports[node] = reports
-        return [model for model, held in self._held.items() if held]
+        before, self._reports[node] = self._reports.get(node), reports
+        if before is None:  # it may have lost a replica that the log has as ready
+            replicas = self._machine.registry.replicas
+            return [model for model in self._held if any(one.node == node for one in replicas(model))]
+        return sorted({report.model for report in set(before) ^ set(reports)})
 
     def forget_reports(self, node: NodeId) -> None:
         self._reports.pop(node, None)
@@ -58,22 +62,23 @@ class ReplicaKeeper:
         return unreserved_bytes(self._machine, node, self._taken)
 
     def change(self, model: str) -> Reserve | None:
-        machine = self._machine
-        if model not in self._held or not (machine.registry.replicas(model) or goals_of(machine, model)):
+        if model not in self._held:
             return None
-        change = next_replicas(machine, model, goals_of(machine, model, self.able), self._reports)
+        change = next_replicas(self._machine, model, goals_of(self._machine, model, self.able), self._reports)
         return None if change.new == change.old else change
 
     def worker_changes(self, record: ModelRecord, retried: Collection[NodeId]) -> list[Assign | Unassign]:
         """Every node with a replica is a worker. `retried`: those that have failed, and may try
-        again. If the replica has moved away from one, it may get another."""
+        again. One whose replica has moved may get another, but not while the version fails
+        elsewhere too: the replica would alternate between them."""
         machine = self._machine
         replicas = live_replicas(
             machine.registry.replicas(record.model), record.version, machine.roster.present_nodes()
         )
         settled = {one.node for one in record.workers if one.state != "failed" or one.node not in retried}
         nodes, key = {one.node for one in replicas}, (record.model, record.version)
-        forgiven = set(retried) - nodes if record.state == "deployed" else set()
+        has_replica = any(one.version == record.version for one in machine.registry.replicas(record.model))
+        forgiven = set(retried) - nodes if has_replica and all(one.is_ready for one in replicas) else set()
         return [
             *(Assign(*key, node, "it has GPUs reserved there") for node in sorted(nodes - settled)),
             *(Unassign(*key, node, "its replica has moved") for node in sorted(forgiven)),

@@ -12,7 +12,7 @@ from idunno.coordinator.state_machine.machine_state import MachineState
 from idunno.coordinator.state_machine.schema.commands import Reserve
 from idunno.coordinator.state_machine.schema.records import ModelRecord, Replica
 from idunno.scheduler.api.calls import ReplicaInfo
-from idunno.scheduler.core.placement.free_cards import FreeCards, present_nodes_for, with_unreserved_room
+from idunno.scheduler.core.placement.free_cards import FreeCards, has_unreserved_room, present_nodes_for
 from idunno.scheduler.core.placement.replica_goals import Able, Goal, goals_of, next_goal, replicas_of
 from idunno.scheduler.core.placement.replicas import live_replicas, next_replicas
 
@@ -62,11 +62,11 @@ def causes_outage(machine: MachineState, record: ModelRecord) -> bool:
 
 
 def stops_serving(machine: MachineState, model: str, replicas: Sequence[Replica]) -> bool:
-    """Whether these replicas have displaced the last one of the serving version."""
+    """Whether these replicas have displaced the last ready one of the serving version."""
     if (serving := machine.registry.find(model)) is None:
         return False
     is_stopped = any(one.version == serving.version for replica in replicas for one in replica.displaced)
-    return is_stopped and not live_replicas(replicas, serving.version, machine.roster.present_nodes())
+    return is_stopped and not any(one.version == serving.version and one.is_ready for one in replicas)
 
 
 def _count_fitting(free: FreeCards, goal: Goal, beside: list[Replica]) -> int:
@@ -82,7 +82,7 @@ def why_all_reserved(machine: MachineState, version: fitting.Version) -> str:
     if not version.needs.gpu or version.needs.gpus:
         return ""
     nodes = present_nodes_for(machine, version)
-    if not nodes or with_unreserved_room(machine, version, nodes):
+    if not nodes or has_unreserved_room(machine, version, nodes):
         return ""
     return f"containers have reserved the GPUs ({FreeCards(machine, '').who_holds(nodes)}): {HOW_TO_FREE}"
 
@@ -91,18 +91,30 @@ def why_short(machine: MachineState, record: ModelRecord) -> str:
     """Why a version in use has fewer replicas than it wants, until a card is free; else ""."""
     if not record.needs.gpus or record.state == "failed":
         return ""
-    replicas, goals = machine.registry.replicas(record.model), goals_of(machine, record.model)
-    goal = next((one for one in goals if one.version == record.version), None)
-    count = len(live_replicas(replicas, record.version, machine.roster.present_nodes()))
-    has_failed = any(one.state == "failed" for one in replica_infos(machine, record))
-    if goal is None or count >= goal.wanted or has_failed or is_displaced(machine, record):
-        return ""
-    if is_rolling(machine, record) or FreeCards(machine, record.model).find(
-        goal.version, goal.needs, goal.open, replicas
+    states = [one.state for one in replica_infos(machine, record)]
+    count = len(states) - states.count("away")
+    if (
+        count >= replicas_of(record)
+        or "failed" in states
+        or is_displaced(machine, record)
+        or is_rolling(machine, record)
     ):
+        return ""
+    goal = _goal_of(machine, record)
+    if goal is None or count >= goal.wanted or has_room(machine, record, goal.open):
         return ""
     holders = FreeCards(machine, record.model).who_holds(goal.open) or "no node that fits is available"
     return f"it has {count} of {goal.wanted} replicas, and no GPU is free ({holders}): {HOW_TO_FREE}"
+
+
+def _goal_of(machine: MachineState, record: ModelRecord) -> Goal | None:
+    return next((one for one in goals_of(machine, record.model) if one.version == record.version), None)
+
+
+def has_room(machine: MachineState, record: ModelRecord, nodes: Sequence[NodeId]) -> bool:
+    """Whether one of the nodes has free GPUs for another replica of the version."""
+    replicas = machine.registry.replicas(record.model)
+    return FreeCards(machine, record.model).find(record.version, record.needs, nodes, replicas) is not None
 
 
 def is_displaced(machine: MachineState, record: ModelRecord) -> bool:
@@ -117,7 +129,7 @@ def why_no_replica(machine: MachineState, record: ModelRecord) -> str:
     if not record.needs.gpus or record.unloaded_by or live_replicas(replicas, record.version, present):
         return ""
     if is_displaced(machine, record):
-        return "its only replica has stopped, because the next version is loading on its GPU"
+        return "it has stopped, because the next version is loading on its GPU"
     return "it has no replica until a GPU is free"
 
 
@@ -130,7 +142,7 @@ def is_rolling(machine: MachineState, record: ModelRecord) -> bool:
         return False
     if any(not one.is_ready for one in live_replicas(replicas, record.version, machine.roster.present_nodes())):
         return True
-    goals = goals_of(machine, record.model)
+    goals = goals_of(machine, record.model) if any(one.version != record.version for one in replicas) else []
     superseded = (goal for goal in goals if goal.role == "superseded")
     return any(sum(one.version == goal.version for one in replicas) > goal.wanted for goal in superseded)
 
@@ -188,9 +200,7 @@ def retiring_share(machine: MachineState, serving: ModelRecord) -> tuple[int, in
 
 def has_other_chance(machine: MachineState, record: ModelRecord, node: NodeId) -> bool:
     """Whether a version that has failed on this node is loading elsewhere, or could."""
-    replicas = machine.registry.replicas(record.model)
-    goal = next((one for one in goals_of(machine, record.model) if one.version == record.version), None)
+    goal = _goal_of(machine, record)
     if goal is None or any(one.node != node and one.state != "failed" for one in record.workers):
         return True
-    nodes = [one for one in goal.open if one != node]
-    return FreeCards(machine, record.model).find(goal.version, goal.needs, nodes, replicas) is not None
+    return has_room(machine, record, [one for one in goal.open if one != node])

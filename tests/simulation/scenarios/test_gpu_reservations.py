@@ -11,6 +11,8 @@ import pytest
 
 from idunno.base.errors import IdunnoError, NotReady
 from idunno.client.serving.predictions import Predictions
+from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
+from idunno.coordinator.state_machine.schema.commands import Promote, SetApplication
 from idunno.coordinator.state_machine.schema.configs import SetConfig
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.needs import StatedNeeds
@@ -64,6 +66,15 @@ class Site:
 
     async def call(self, method, request):
         return await self.admin.inside(partial(self.admin.session.call, method, request, timeout_s=20))
+
+    async def propose(self, command) -> None:
+        leader, actor = self.world.leader(), Actor(ADMIN, Role.ADMIN)
+        await self.world.inside(
+            leader.name, partial(node_of(leader).coordinator.propose, command, actor=actor, timeout_s=10)
+        )
+
+    async def configure(self, model: str, **settings) -> None:
+        await self.propose(SetConfig(model, ModelConfig(**settings), ()))
 
     async def undeploy(self, model: str) -> None:
         await self.call(UNDEPLOY, UndeployModel(model, f"{self.world.rng.getrandbits(128):032x}"))
@@ -271,10 +282,7 @@ def test_new_settings_restart_the_replicas_of_all_machines_in_turn() -> None:
     site = Site("settings", 2, 1, 0)
 
     async def configure() -> None:
-        leader = site.world.leader()
-        command = SetConfig("app", ModelConfig(memory=10**9), ())
-        propose = partial(node_of(leader).coordinator.propose, command, actor=Actor(ADMIN, Role.ADMIN), timeout_s=10)
-        await site.world.inside(leader.name, propose)
+        await site.configure("app", memory=10**9)
         await site.world.until(lambda: site.loads("app") == 6 and len(site.engines("app")) == 3, "restarts", 90)
 
     async def story() -> None:
@@ -298,6 +306,94 @@ def test_a_broken_card_stops_a_rollout_and_the_old_replicas_serve_on() -> None:
         assert "fallen off the bus" in await site.reason("app")
         machine.driver.broken = set()
         await site.serves("app", [2, 2, 2])
+
+    site.run(story)
+
+
+def test_a_replica_that_comes_right_after_another_has_gone_runs_on_its_own_card() -> None:
+    site = Site("numbers", 3)
+
+    async def story() -> None:
+        assert await site.deploy("first")
+        await site.configure("app", workers=2)
+        assert await site.deploy("app")
+        await site.undeploy("first")
+        await site.configure("app", workers=1)
+        await site.world.until(lambda: len(site.state.registry.replicas("app")) == 1, "one replica")
+        await site.configure("app", workers=2)
+        await site.world.until(lambda: site.loads("app") == 3, "another container")
+        assert await site.deploy("next")
+
+    site.run(story)
+
+
+def test_a_version_that_an_application_pins_keeps_its_card() -> None:
+    site = Site("pinned", 1)
+
+    async def story() -> None:
+        assert await site.deploy("app")
+        stage = StageRecord(variants=(VariantRecord(model="app", version=1, weight=100),))
+        await site.propose(SetApplication(ApplicationRecord(name="pipeline", stages=(stage,))))
+        assert not await site.deploy("app")
+        assert site.versions("app") == [1]
+
+    site.run(story)
+
+
+def test_a_canary_needs_a_free_card_and_frees_the_old_one_when_it_is_promoted() -> None:
+    site = Site("canary", 2)
+
+    async def story() -> None:
+        assert await site.deploy("app", workers=2)
+        assert not await site.deploy("app", trial=50)
+        assert await site.deploy("app")
+        assert await site.deploy("app", trial=50)
+        assert site.versions("app") == [2, 3]
+        await site.propose(Promote("app", 100))
+        await site.serves("app", [3])
+        assert await site.deploy("other")
+
+    site.run(story)
+
+
+def test_a_rollback_ends_with_the_replicas_that_fit() -> None:
+    site = Site("shapes", 4)
+
+    async def story() -> None:
+        assert await site.deploy("app", needs=StatedNeeds(device="gpu", container="amd64", gpus=2), workers=2)
+        assert await site.deploy("app", workers=3)
+        assert await site.deploy("other")
+        await site.admin.inside(partial(site.admin.rollback, "app"))
+        await site.serves("app", [1])
+        assert [problem.level for problem in lacking_gpus(site.state)] == ["soon"]
+
+    site.run(story)
+
+
+def test_a_replica_that_fails_on_two_machines_backs_off() -> None:
+    site = Site("two broken", 1, 1, 1)
+
+    async def story() -> None:
+        for machine in site.world.machines[1:]:
+            machine.driver.broken = {machine.gpus[0].device.id}
+        assert await site.deploy("app", workers=2)
+        await asyncio.sleep(200)
+        assert site.loads("app") < 12
+
+    site.run(story)
+
+
+def test_a_rollout_replaces_a_failed_replica_before_the_last_ready_one() -> None:
+    site = Site("failed first", 1, 1, 0)
+
+    async def story() -> None:
+        assert await site.deploy("app", workers=2)
+        machine = site.world.machines[1]
+        machine.driver.broken = {machine.gpus[0].device.id}
+        machine.loop.call_soon(machine.driver.engines()[0].die)
+        await site.world.until(lambda: any(one.error for one in site.state.registry.get("app").workers), "it", 100)
+        machine.driver.broken = set()
+        assert await site.fewest_during("app", site.deploy("app", workers=2)) == 1
 
     site.run(story)
 

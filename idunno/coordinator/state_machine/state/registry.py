@@ -159,6 +159,10 @@ class Registry:
         entry = self._models.get(model)
         return entry.replicas if entry is not None else ()
 
+    def last_replica(self, model: str) -> int:
+        entry = self._models.get(model)
+        return entry.last_replica if entry is not None else 0
+
     def all_replicas(self) -> dict[str, tuple[Replica, ...]]:
         """By model, of those that have any."""
         return {name: entry.replicas for name, entry in self._models.items() if entry.replicas}
@@ -447,7 +451,8 @@ class Registry:
         self._models[record.model].put(record)
 
     def set_replicas(self, model: str, replicas: tuple[Replica, ...]) -> None:
-        self._models[model].replicas = replicas
+        entry = self._models[model]
+        entry.replicas, entry.last_replica = replicas, max([entry.last_replica, *(one.number for one in replicas)])
 
     def set_owner(self, record: ModelRecord, owner: str) -> None:
         deployer = "" if deployer_of(record) == owner else deployer_of(record)

@@ -71,6 +71,7 @@ class ModelState(Record, frozen=True):
     decision: Decision | None = None  # the latest; written from state machine version 6 on
     history: History = ()  # written from state machine version 7 on
     replicas: tuple[Replica, ...] = ()  # of all its versions; written from state machine version 10 on
+    last_replica: int = 0  # the highest number that one has had: a worker may still run it
 
 
 class RegistryState(Record, frozen=True):
@@ -85,6 +86,7 @@ class Model:
         "deploys",
         "history",
         "last",
+        "last_replica",
         "others",
         "pending",
         "record",
@@ -99,12 +101,12 @@ class Model:
         self.rows_done, self.timing = state.queries_done, TimingTotal(state.timing)
         self.others = {record.version: record for record in state.others}
         self.pending, self.rollout, self.decision = state.coming, state.trial, state.decision
-        self.history, self.replicas = state.history, state.replicas
+        self.history, self.replicas, self.last_replica = state.history, state.replicas, state.last_replica
 
     def state(self, name: str) -> ModelState:
         timing, others = self.timing.record(), tuple(self.others.values())
         coming = self.pending, self.rollout, self.decision
-        later = self.history, self.replicas
+        later = self.history, self.replicas, self.last_replica
         return ModelState(name, self.last, self.record, self.deploys, self.rows_done, timing, others, *coming, *later)
 
     def versions(self) -> list[ModelRecord]:

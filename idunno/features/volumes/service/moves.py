@@ -20,6 +20,7 @@ from idunno.features.volumes.core.views import state_of
 from idunno.features.volumes.service.arrivals import Arrivals
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.leader.leader import SchedulerLeader
+from idunno.scheduler.state import gpu_room
 from idunno.wire.calls import Actor, Call, Role, left_s
 
 log = logging.getLogger("idunno.volumes")
@@ -127,7 +128,10 @@ class VolumeMoves:
             log.warning("volume not moved", extra={"model": volume.model, "error": str(error)})
 
     def _targets(self, volume: VolumeRecord) -> list[NodeId]:
-        return moves.targets(self._machine, volume, self._able, self._node.now_ms())
+        machine = self._machine
+        targets = moves.targets(machine, volume, self._able, self._node.now_ms())
+        on_gpus = [version for version in machine.volume_versions(volume.model) if version.needs.gpus]
+        return [node for node in targets if all(gpu_room.has_room(machine, version, [node]) for version in on_gpus)]
 
     def _able(self, version: ModelRecord) -> list[NodeId]:
         if (leading := self._leading()) is None:

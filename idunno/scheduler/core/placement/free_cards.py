@@ -8,7 +8,8 @@ Rule 3: An ONNX model on GPUs keeps at least one card with enough unreserved mem
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
+from functools import cached_property
 from typing import Final, NamedTuple
 
 from idunno.base.ids import NodeId
@@ -32,22 +33,43 @@ class Spot(NamedTuple):
     cards: tuple[str, ...]
 
 
-class _OnnxModel(NamedTuple):
-    name: str
-    need: int
-    cards: list[Device]  # of the present nodes that fit it
+class _OnnxModels(NamedTuple):
+    """The ONNX models that fit the same cards."""
 
-    def fits(self, taken: Counter[str]) -> bool:
-        return any(card.memory_bytes - taken[card.id] >= self.need for card in self.cards)
+    cards: list[Device]  # of the present nodes
+    needs: dict[str, int]  # the bytes of each model
+
+    def last_cards(self, taken: Counter[str]) -> tuple[int, set[str]]:
+        """The largest need that a card can still meet, or 0, and the cards that can."""
+        rooms = {card.id: card.memory_bytes - taken[card.id] for card in self.cards}
+        most = max(rooms.values(), default=0)
+        need = max((need for need in self.needs.values() if need <= most), default=0)
+        return need, {card for card, room in rooms.items() if room >= need}
 
 
 class FreeCards:
-    """What the other deployments leave to one of them."""
+    """What the other deployments leave to one of them. It is valid until the state changes."""
 
     def __init__(self, machine: MachineState, model: str) -> None:
-        self._machine, self._roster = machine, machine.roster
-        self._others = reserved_by_all(machine.registry.all_replicas(), but=model)
-        self._onnx_models = list(_onnx_models(machine))
+        self._machine, self._roster, self._model = machine, machine.roster, model
+
+    @cached_property
+    def _others(self) -> Counter[str]:
+        return reserved_by_all(self._machine.registry.all_replicas(), but=self._model)
+
+    @cached_property
+    def _onnx_models(self) -> list[_OnnxModels]:
+        machine, groups = self._machine, dict[Needs, _OnnxModels]()
+        names = {one.model for one in machine.registry.all_versions() if one.needs.gpu and not one.needs.gpus}
+        for record in (one for name in sorted(names) for one in machine.versions_in_use(name)):
+            if (need := fitting.gpu_bytes(record.needs, record.files)) and not record.unloaded_by:
+                if record.needs not in groups:
+                    nodes = present_nodes_for(machine, fitting.Planned(record.needs))
+                    cards = [card for node in nodes for card in self._roster.resources(node).devices]
+                    groups[record.needs] = _OnnxModels(cards, {})
+                needs = groups[record.needs].needs
+                needs[record.model] = max(need, needs.get(record.model, 0))
+        return list(groups.values())
 
     def find(self, version: int, needs: Needs, nodes: Sequence[NodeId], own: Sequence[Replica]) -> Spot | None:
         """The best place beside the deployment's `own` replicas. Earlier `nodes` win a tie."""
@@ -56,15 +78,15 @@ class FreeCards:
         on_card = Counter(card for one in siblings for card in one.cards)
         on_node = Counter(one.node for one in siblings)
         in_zone = Counter(self._roster.zone(one.node) for one in siblings)
-        served = [one for one in self._onnx_models if one.fits(taken)]
-        wanted_by_onnx = {card.id for one in served for card in one.cards}
+        for_onnx = [last for group in self._onnx_models if (last := group.last_cards(taken))[0]]
+        wanted_by_onnx = {card for _, cards in for_onnx for card in cards}
 
         def card_rank(card: Device) -> tuple[int, bool, bool, int]:
             return on_card[card.id], not taken[card.id], card.id in wanted_by_onnx, card.memory_bytes - taken[card.id]
 
         def leaves_room(cards: Sequence[Device]) -> bool:
-            more = Counter({card.id: needs.gpu_memory or WHOLE for card in cards})
-            return not served or all(one.fits(taken + more) for one in served)
+            left = {card.id: card.memory_bytes - taken[card.id] - (needs.gpu_memory or WHOLE) for card in cards}
+            return all(any(left.get(card, need) >= need for card in last) for need, last in for_onnx)
 
         options: list[tuple[NodeId, list[Device]]] = []
         for node in nodes:
@@ -92,7 +114,7 @@ class FreeCards:
         if len(cards) > NAMES_SHOWN:
             others = {one.model for node, card in held if node in nodes for one in held[node, card]}
             text += f"; {len(cards) - NAMES_SHOWN} more GPUs; all holders: {some_of(sorted(others), NAMES_SHOWN)}"
-        if names := sorted({one.name for one in self._onnx_models if one.fits(self._others)}):
+        if names := sorted(name for group in self._onnx_models for name in group.needs):
             text += f"; unreserved memory must be left for {some_of(names, NAMES_SHOWN)}"
         return text
 
@@ -102,10 +124,10 @@ def unreserved_bytes(machine: MachineState, node: NodeId, taken: Counter[str]) -
     return [max(0, card.memory_bytes - taken[card.id]) for card in machine.roster.resources(node).devices]
 
 
-def with_unreserved_room(machine: MachineState, version: fitting.Version, nodes: Sequence[NodeId]) -> list[NodeId]:
-    """Those of the nodes on which the reservations leave room for this ONNX model."""
+def has_unreserved_room(machine: MachineState, version: fitting.Version, nodes: Sequence[NodeId]) -> bool:
+    """Whether the reservations leave room for this ONNX model on one of the nodes."""
     need, taken = fitting.gpu_bytes(version.needs, version.files), reserved_by_all(machine.registry.all_replicas())
-    return [node for node in nodes if max(unreserved_bytes(machine, node, taken), default=0) >= need]
+    return any(size >= need for node in nodes for size in unreserved_bytes(machine, node, taken))
 
 
 def present_nodes_for(machine: MachineState, version: fitting.Version) -> list[NodeId]:
@@ -120,13 +142,3 @@ def _holder_text(holder: CardHolder, card: Device) -> str:
     is_whole = holder.memory_bytes >= card.memory_bytes
     share = "" if is_whole else f" ({format_size(holder.memory_bytes)} of {format_size(card.memory_bytes)})"
     return f"{holder.model} version {holder.version}{share}"
-
-
-def _onnx_models(machine: MachineState) -> Iterator[_OnnxModel]:
-    names = {one.model for one in machine.registry.all_versions() if one.needs.gpu and not one.needs.gpus}
-    for record in (one for name in sorted(names) for one in machine.versions_in_use(name)):
-        if (need := fitting.gpu_bytes(record.needs, record.files)) and not record.unloaded_by:
-            nodes = present_nodes_for(machine, record)
-            yield _OnnxModel(
-                record.model, need, [card for node in nodes for card in machine.roster.resources(node).devices]
-            )

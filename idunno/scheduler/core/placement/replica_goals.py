@@ -105,6 +105,9 @@ def _role(machine: MachineState, record: ModelRecord, *, abandon: bool) -> Role 
     if record.denied or (record.state == "failed" and (is_first or record is pending)):
         return None
     if record is serving and not record.unloaded_by:
+        is_ending = abandon or (pending is not None and pending.state != "failed")
+        if is_ending and machine.applications.pins(model, version):
+            return "pinned"
         return None if abandon and is_first else "serving"
     if record is pending and not abandon:
         return "pending"

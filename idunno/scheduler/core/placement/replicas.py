@@ -48,7 +48,7 @@ def next_replicas(machine: MachineState, model: str, goals: Sequence[Goal], repo
 
 
 def live_replicas(replicas: Sequence[Replica], version: int, present: Collection[NodeId]) -> list[Replica]:
-    """Those of the version that run or are starting."""
+    """Those of the version whose nodes are present."""
     return [one for one in replicas if one.version == version and one.node in present]
 
 
@@ -62,8 +62,7 @@ class _Plan:
         self._is_switching = any(goal.role == "pending" for goal in goals)
         self.replicas = list(machine.registry.replicas(model))
         self.reasons: list[str] = []
-        numbers = (one.number for replica in self.replicas for one in (replica, *replica.displaced))
-        self._last_number = max(numbers, default=0)
+        self._last_number = machine.registry.last_replica(model)
 
     # -- the rules ---------------------------------------------------------------------------------
 
@@ -89,23 +88,21 @@ class _Plan:
             return
         own = self._of(goal)
         surplus = self._least_needed(own)[: max(0, len(own) - goal.wanted)]
-        if not goal.is_deployed and self._live(goal):  # or it would wait for the workers that are away
+        if not goal.is_deployed and len(self._lost(goal)) < len(own):  # or it would wait for absent workers
             surplus += [one for one in own if one.node not in self._present and one not in surplus]
         for replica in surplus:
             self._remove(replica, f"version {goal.version} does without its replica on {self._name(replica.node)}")
 
     def grow(self, goal: Goal) -> None:
         displaced = sum(one.version == goal.version for replica in self.replicas for one in replica.displaced)
-        while len(self._live(goal)) + displaced < goal.wanted:
-            lost = self._lost(goal)[:1]
-            if spot := self._find(goal, without=lost):
-                self._add(goal, spot, without=lost)
+        while len(self._of(goal)) - len(self._lost(goal)) + displaced < goal.wanted:
+            if spot := self._find(goal, without=()):  # a lost one's container may still run
+                self._add(goal, spot, without=self._lost(goal)[:1])
             elif not self._displace(goal):
                 return
 
     def retire(self) -> None:
-        serving = next((goal for goal in self._goals.values() if goal.role == "serving"), None)
-        gap = 0 if serving is None else serving.wanted - max(1, sum(one.is_ready for one in self._live(serving)))
+        gap = sum(self._gap(goal) for goal in self._goals.values() if goal.role == "serving")
         for goal in self._goals.values():
             own = self._least_needed(self._of(goal))[::-1]
             kept = goal.wanted if goal.role == "superseded" else len(own)
@@ -119,7 +116,7 @@ class _Plan:
                     self._remove(replica, f"version {goal.version} no longer serves")
 
     def give_restart_turn(self, goal: Goal, reports: Reports) -> None:
-        live = self._live(goal)
+        live = [one for one in self._live(goal) if one.node not in goal.failed]
         if not any(one.may_restart or not (one.is_ready or one.error) for one in live):
             for replica in live:
                 if (report := self._report(replica, reports)) is not None and report.wants_restart:
@@ -128,6 +125,13 @@ class _Plan:
                     return
 
     # -- steps -------------------------------------------------------------------------------------
+
+    def _gap(self, serving: Goal) -> int:
+        """How many old replicas stand in for missing ones. Call it after `grow`."""
+        ready = sum(one.is_ready for one in self._of(serving))
+        if ready and self._may_displace(serving):  # it has all that it can get, so the rollout is over
+            return 0
+        return serving.wanted - max(1, ready)
 
     def _displace(self, goal: Goal) -> bool:
         """Give the version one more replica in place of as few others as possible."""
@@ -152,7 +156,7 @@ class _Plan:
     def _may_displace(self, goal: Goal) -> bool:
         if goal.role == "pending":
             return not self._of(goal) and not goal.failed
-        is_whole = all(one.is_ready for one in self._of(goal) if one.node in self._present)
+        is_whole = all(one.is_ready for one in self._live(goal))
         return goal.role == "serving" and is_whole and not self._is_switching
 
     def _displaceable(self, goal: Goal) -> list[Replica]:
@@ -185,7 +189,7 @@ class _Plan:
         return [one for one in self.replicas if one.version == goal.version]
 
     def _live(self, goal: Goal) -> list[Replica]:
-        return [one for one in live_replicas(self.replicas, goal.version, self._present) if one.node not in goal.failed]
+        return live_replicas(self.replicas, goal.version, self._present)
 
     def _lost(self, goal: Goal) -> list[Replica]:
         return [one for one in self._of(goal) if one.node not in self._present or one.node in goal.failed]

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import pytest
 
-from idunno.base.errors import Conflict, InvalidArgument
+from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
 from idunno.coordinator.state_machine import fitting, reservations
 from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.configs import SetConfig
 from idunno.coordinator.state_machine.schema.names import model_directory
 from idunno.coordinator.state_machine.schema.records import ModelFile, Replica
+from idunno.coordinator.state_machine.schema.team_commands import MODEL, Transfer
 from idunno.models.hosted.cards import CardHolder
+from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.devices import Device
 from idunno.models.hosted.needs import Needs, Resources, StatedNeeds
 from idunno.wire.calls import Actor, Role
 from tests.support.samples.container_worlds import ADA, FOR_ALL, world_with
-from tests.support.state_machine import N1, N2, SYSTEM, World, block, machine_from, snapshot_of
+from tests.support.state_machine import ALICE, N1, N2, SYSTEM, World, block, machine_from, snapshot_of
 
 GB = 10**9
 CARD = Device("cuda:0", "card", "cuda", 24 * GB)
@@ -65,6 +68,16 @@ def test_a_plan_from_an_earlier_state_is_refused(world) -> None:
     deploy(world, "a")
     with pytest.raises(Conflict):
         world.do(c.Reserve("a", (), (), ""), SYSTEM)
+
+
+def test_an_owner_who_is_no_admin_cannot_ask_for_more_cards(world) -> None:
+    deploy(world, "a")
+    world.do(Transfer(((MODEL, "a"),), "ada", "alice"), ADA)
+    world.do(c.Configure("a", 1, 0, 50, 1000, 0, 0), ALICE)
+    for command in (c.Configure("a", 1, 9, 50, 1000, 0, 0), SetConfig("a", ModelConfig(workers=9), ())):
+        with pytest.raises(PermissionDenied):
+            world.do(command, ALICE)
+        world.do(command, ADA)
 
 
 def test_only_a_node_with_a_replica_is_a_worker(world) -> None:
