@@ -45,7 +45,7 @@ from idunno.models.hosted.config import (
 from idunno.models.hosted.links import links_in, links_setting
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.sizes import exact_size
-from idunno.models.hosted.volumes import normal_path
+from idunno.models.hosted.volumes import normal_folder, normal_path
 from idunno.planner.runs.options import ProjectOptions, as_build_args
 from idunno.scheduler.api.applications import Application, Stage, Variant
 from idunno.scheduler.core.common.application_records import record_of
@@ -341,7 +341,8 @@ def _config(given: Any, where: str) -> ModelConfig:
         numbers |= {field: timeout_seconds(field, text) for field, text in durations.items()}
         volumes = tuple(map(normal_path, config.volumes))
         hosts = tuple(map(normal_host, config.hosts))
-        normal = msgspec.structs.replace(config, hosts=hosts, volumes=volumes, links=links_setting(links), **numbers)
+        paths = {"volumes": volumes, "cache_dirs": tuple(map(normal_folder, config.cache_dirs))}
+        normal = msgspec.structs.replace(config, hosts=hosts, links=links_setting(links), **paths, **numbers)
         return changed(NO_CONFIG, normal, has_domain=True)  # only the cluster knows
     except InvalidArgument as error:
         raise InvalidArgument(f"{where}: {error}") from None

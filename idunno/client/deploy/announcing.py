@@ -54,9 +54,13 @@ def settings_note(model: str, spec: RunSpec) -> str:
 def _unused(spec: RunSpec) -> ModelConfig:
     config = spec.config
     if spec.runtime == WEB:
-        return NO_CONFIG if spec.launch.container else ModelConfig(links=config.links)
-    unused = ModelConfig(links=config.links) if kind(spec.runtime).runs_code else config.for_code
-    return msgspec.structs.replace(unused, health=config.health, hosts=config.hosts, public=config.public)
+        return NO_CONFIG if spec.launch.container else config.for_containers
+    unused = msgspec.structs.replace(
+        config.for_containers, health=config.health, hosts=config.hosts, public=config.public
+    )
+    if kind(spec.runtime).runs_code:
+        return unused
+    return msgspec.structs.replace(unused, env=config.env, secrets=config.secrets, network=config.network)
 
 
 def _choices(plan: VersionPlan) -> Iterator[str]:

@@ -67,7 +67,8 @@ def _change(machine: MachineState, command: SetConfig, actor: Actor) -> Done:
         machine.forget_name(model)
         return Done()
     has_user_values = bool(config.for_code) and (is_by_user or old.is_by_user)
-    machine.configs.put(ConfigRecord(model, config, claimed_by, has_user_values, awaited))
+    cache_ids = {path: old.cache_ids.get(path) or machine.volumes.new_id(machine.now_ms) for path in config.cache_dirs}
+    machine.configs.put(ConfigRecord(model, config, claimed_by, has_user_values, awaited, cache_ids))
     for user in co_owners:
         machine.shares.share(MODEL, model, user)
     _store_secrets(machine, old, config, secrets)

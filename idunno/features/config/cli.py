@@ -34,6 +34,8 @@ class _Changes(TypedDict, total=False):
     keep_logs: bool
     volumes: tuple[str, ...]
     volume_size: str
+    cache_dirs: tuple[str, ...]
+    cache_size: str
     load_timeout: str
     request_timeout: str
     stop_timeout: str
@@ -76,11 +78,18 @@ class _Changes(TypedDict, total=False):
     "--volume", "volumes", metavar="PATH", help="Keep this folder or file of the app through deploys. May be repeated."
 )
 @click.option("--volume-size", type=TEXT, metavar="SIZE", help="The limit of those files together. Default: 10GB.")
+@repeated(
+    "--cache-dir",
+    "cache_dirs",
+    metavar="PATH",
+    help="Keep this folder of its container on each worker, for downloads such as weights. May be repeated.",
+)
+@click.option("--cache-size", type=TEXT, metavar="SIZE", help="The limit of those folders on a worker. Default: 200GB.")
 @click.option(
     "--load-timeout",
     type=TEXT,
     metavar="SECONDS",
-    help="The time for a process's start, such as 900 or 15m, up to 1h. Default: that of model.toml, or 120.",
+    help="The time for a process's start, such as 900 or 15m, up to 1h. Default: that of model.toml, or 120, or 900 on GPUs.",
 )
 @click.option(
     "--request-timeout",

@@ -23,7 +23,14 @@ from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.hosted.sizes import exact_size, size_in
 from idunno.models.hosted.stopping import STOP_TIMEOUT_MAX_S
 from idunno.models.hosted.variables import checked_variables
-from idunno.models.hosted.volumes import SIZE_DEFAULT, check_volume, normal_path
+from idunno.models.hosted.volumes import (
+    CACHE_SIZE_DEFAULT,
+    SIZE_DEFAULT,
+    check_caches,
+    check_volume,
+    normal_folder,
+    normal_path,
+)
 
 CONFIG_SINCE: Final = 9
 """The state machine version that brought them."""
@@ -33,6 +40,8 @@ _LATER: Final = {
     "allow_images": (10, "allow-images"),
     "load_timeout": (10, "a load timeout"),
     "request_timeout": (10, "a request timeout"),
+    "cache_dirs": (10, "a cache directory"),
+    "cache_size": (10, "a cache size"),
 }
 """The fields that later versions brought, and what messages call them."""
 MEMORY_MIN: Final = 10**7
@@ -67,6 +76,8 @@ class ModelConfig(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     allow_images: bool = False  # its owners' images may run on nodes with `containers = "admins"`
     load_timeout: int = 0  # the seconds that a process may take to start
     request_timeout: int = 0  # the seconds that one call may take
+    cache_dirs: tuple[str, ...] = ()  # the folders of its containers that each worker keeps
+    cache_size: int = 0  # their limit together on one worker, in bytes
 
     def __bool__(self) -> bool:
         return self != NO_CONFIG
@@ -79,6 +90,16 @@ class ModelConfig(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     def volume_limit(self) -> int:
         """`volume_size`, or its default."""
         return self.volume_size or SIZE_DEFAULT
+
+    @property
+    def cache_limit(self) -> int:
+        """`cache_size`, or its default."""
+        return self.cache_size or CACHE_SIZE_DEFAULT
+
+    @property
+    def for_containers(self) -> ModelConfig:
+        """The settings that only a container uses."""
+        return ModelConfig(links=self.links, cache_dirs=self.cache_dirs, cache_size=self.cache_size)
 
     @property
     def has_access(self) -> bool:
@@ -97,8 +118,14 @@ class ModelConfig(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
 
 
 NO_CONFIG: Final = ModelConfig()
-_SINGULARS: Final = {"secrets": "secret", "hosts": "host", "volumes": "volume", "links": "link"}
-SIZES: Final = {"memory": "memory limit", "volume_size": "size of a volume"}
+_SINGULARS: Final = {
+    "secrets": "secret",
+    "hosts": "host",
+    "volumes": "volume",
+    "links": "link",
+    "cache_dirs": "cache-dir",
+}
+SIZES: Final = {"memory": "memory limit", "volume_size": "size of a volume", "cache_size": "size of a cache"}
 """The fields that count bytes, and what messages call them."""
 TIMEOUTS_MAX_S: Final = {
     "stop_timeout": STOP_TIMEOUT_MAX_S,
@@ -182,6 +209,7 @@ def without(config: ModelConfig, key: str) -> ModelConfig:
     if isinstance(value, tuple):
         item = normal_host(item) if field == "hosts" else item
         item = normal_path(item.rstrip("/")) if field == "volumes" else item
+        item = normal_folder(item) if field == "cache_dirs" else item
         return replace(config, **{field: tuple(one for one in value if str(one).removesuffix("/") != item)})
     raise InvalidArgument(f"{KEYS[field]} has only one value: write {KEYS[field]}, not {key[:80]!r}")
 
@@ -199,6 +227,7 @@ def checked(config: ModelConfig, *, has_domain: bool = False) -> ModelConfig:
             raise InvalidArgument(f"{seconds} is no {field.replace('_', ' ')}: give 1 to {most_s:g} seconds")
     _check_counts(config.counts)
     check_volume(config.volumes, config.volume_size)
+    check_caches(config.cache_dirs, config.cache_size, config.volumes)
     if config.volumes and config.counts.ask_for_several:
         raise InvalidArgument(
             "a name with a volume has one process, so it cannot have several workers: "

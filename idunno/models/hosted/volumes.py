@@ -1,4 +1,5 @@
-"""The paths and limits of a volume: files that outlast processes and versions (decision 94)."""
+"""The paths and limits of files that outlast processes and versions: a volume (decision 94), and
+cache directories (decision 91)."""
 
 from __future__ import annotations
 
@@ -28,6 +29,9 @@ PATHS_MAX: Final = 20
 PATH_BYTES_MAX: Final = 200
 LEASE_S: Final = 30.0
 """How long a holder may run the process after it began a read that confirmed its epoch."""
+CACHE_SIZE_DEFAULT: Final = 200 * 10**9
+"""The weights of a model with 70 billion parameters have 140 GB."""
+CACHE_SIZE_MAX: Final = 10**14
 _KERNEL_FOLDERS: Final = ("/proc/", "/sys/", "/dev/")
 
 
@@ -58,16 +62,45 @@ def _check_path(path: str) -> None:
         raise InvalidArgument(
             "a volume cannot have the whole project or home: name the folder or file that the app writes"
         )
-    has_odd_character = any(character < " " or character in ":,\\\x7f" for character in path)
     is_others_home = path.startswith("~") and not path.startswith("~/")
-    is_plain = path == normal_path(path) and ".." not in PurePosixPath(path).parts and not is_others_home
-    if has_odd_character or not is_plain or len(path.encode()) > PATH_BYTES_MAX:
+    if is_others_home or not _is_plain(path):
         raise InvalidArgument(
             f"{path[:80]!r} is no path for a volume: write one as the app sees it, such as data, ~/data or /app/data, "
             f"in at most {PATH_BYTES_MAX} bytes, and without `..`, colons, commas or backslashes"
         )
     if f"{path}/".startswith(_KERNEL_FOLDERS):
         raise InvalidArgument(f"{path} belongs to the kernel: name the folder or file that the app writes")
+
+
+def _is_plain(path: str) -> bool:
+    has_odd_character = any(character < " " or character in ":,\\\x7f" for character in path)
+    is_normal = path == normal_path(path) and ".." not in PurePosixPath(path).parts
+    return is_normal and not has_odd_character and len(path.encode()) <= PATH_BYTES_MAX
+
+
+def normal_folder(path: str) -> str:
+    """A cache directory in its stored form."""
+    return normal_path(path.rstrip("/") or path)
+
+
+def check_caches(paths: Sequence[str], size: int, volumes: Sequence[str]) -> None:
+    """Raises InvalidArgument."""
+    if len(paths) > PATHS_MAX:
+        raise InvalidArgument(f"these are {len(paths)} cache directories, but the limit is {PATHS_MAX}")
+    for path in paths:
+        if not path.startswith("/") or path.endswith("/") or not _is_plain(path):
+            raise InvalidArgument(
+                f"{path[:80]!r} is no cache directory: write a folder's whole path in the container, such as "
+                f"/root/.cache, in at most {PATH_BYTES_MAX} bytes, and without `..`, colons, commas or backslashes"
+            )
+        if f"{path}/".startswith(_KERNEL_FOLDERS):
+            raise InvalidArgument(f"{path} belongs to the kernel: name the folder into which the app downloads")
+        for other in (*(one for one in paths if one != path), *volumes):
+            if PurePosixPath(path).is_relative_to(other) or PurePosixPath(other).is_relative_to(path):
+                what = "volume" if other in volumes else "cache directory"
+                raise InvalidArgument(f"the cache directory {path} overlaps the {what} {other}: keep only one of them")
+    if size and not SIZE_MIN <= size <= CACHE_SIZE_MAX:
+        raise InvalidArgument(f"{size:,} bytes are no size of a cache: write one from 1MB to 100TB")
 
 
 def check_one_process(model: str, counts: WorkerCounts, *, is_trial: bool = False, is_strict: bool = False) -> None:

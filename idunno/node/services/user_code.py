@@ -1,10 +1,12 @@
 # Everything with which a node runs user code: sandboxes, model environments and trainings.
 from __future__ import annotations
 
+import shutil
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from idunno.base.disk import Space
 from idunno.base.ids import Index, NodeId
 from idunno.base.tasks import Tasks
 from idunno.coordinator.state_machine.schema.effects import Effect, ModelChanged, RosterChanged, VersionMade
@@ -25,7 +27,9 @@ from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.memory_guard import MemoryGuard
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.scheduler.core.placement.holders import eligible
+from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.core.training_names import CONVERSIONS, TRAININGS
+from idunno.worker.caches import CacheSweeper
 from idunno.worker.environments.environments import Environments
 from idunno.worker.hosting.model_code import ModelCode
 
@@ -45,7 +49,9 @@ def node_sandboxes(directory: Path, config: NodeConfig, memory: Memory) -> Sandb
     of_one = memory.usable() * MEMORY_PERCENT // 100
     if config.model_memory:
         of_one = parse_size("model_memory", config.model_memory) + ROWS_BYTES
-    limits = Limits(of_one, parse_size("sandbox_disk", config.sandbox_disk))
+    disk = shutil.disk_usage(directory)
+    floor_bytes = SdfsConfig(floor_bytes=config.disk_reserve_bytes).floor(Space(disk.free, disk.total))
+    limits = Limits(of_one, parse_size("sandbox_disk", config.sandbox_disk), store_floor_bytes=floor_bytes)
     guard = MemoryGuard(memory.usable(), lambda: memory.available(with_swap=True))
     return Sandboxes(str(directory), limits, is_on=config.sandbox, guard=guard)
 
@@ -111,6 +117,7 @@ class UserCode:
             self.containers.start()
         if self._sandboxes is not None:
             self._tasks.begin(self._sandboxes.remove_leftovers(), "removal of old sandboxes")
+            self._tasks.begin(self._sweep_caches(self._sandboxes), "sweep of cache directories")
         if isinstance(self.of_models, Environments):
             self._tasks.begin(self.of_models.sweep_for_ever(), "sweep of environments")
         if self._sandboxes is not None and Path(self._sandboxes.directory, IMAGE_RECORDS).exists():
@@ -128,6 +135,11 @@ class UserCode:
             await self.containers.stop()
         for trainer in self._trainers:
             await trainer.stop()
+
+    async def _sweep_caches(self, sandboxes: Sandboxes) -> None:
+        sweeper = CacheSweeper(sandboxes.podman, self._node.cluster)
+        self._node.applier.subscribe(lambda index, effect: sweeper.on_change(), ModelChanged)
+        await sweeper.sweep_for_ever()
 
     def _started_images(self, sandboxes: Sandboxes) -> Images:
         """A node that has never had an image imports none of this."""

@@ -55,6 +55,7 @@ class ContainerPlan(NamedTuple):
     memory_bytes: int = 0  # its limit, which is also the size of its /dev/shm
     links: Sequence[tuple[str, int, int]] = ()  # host name, port, and the descriptor of its target's channel
     cards: Sequence[Any] = ()  # its CardPlan
+    caches: Sequence[Any] = ()  # its CachePlan
 
     @property
     def localhost_links(self) -> list[int]:

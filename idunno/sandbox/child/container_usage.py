@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from idunno.base.memory_files import memory_file
 
-_SUMS: Final = struct.Struct("dqqq")
+_SUMS: Final = struct.Struct("dqqqqq")
 _CHANGE: Final = struct.Struct("q200s201s")
 CHANGES_MAX: Final = 16
 
@@ -20,6 +20,8 @@ class Usage(NamedTuple):
     memory_bytes: int = 0
     threads: int = 0
     stored_bytes: int = 0
+    cached_bytes: int = 0  # in its cache directories
+    cache_excess_bytes: int = 0  # what it has added since they are full
 
 
 class Change(NamedTuple):

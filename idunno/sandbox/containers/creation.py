@@ -12,11 +12,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from idunno.sandbox.caches.opened import OpenCaches
 from idunno.sandbox.cards.plan import DEVICE_OPTION, CardPlan
 from idunno.sandbox.child.container import KILLED
 from idunno.sandbox.containers import network
 from idunno.sandbox.containers.configuration import Storage, error_in
-from idunno.sandbox.containers.enclosure import HOME, IMAGES, VOLUME, Enclosure, Mount
+from idunno.sandbox.containers.enclosure import CACHES, HOME, IMAGES, VOLUME, Enclosure, Mount
 from idunno.sandbox.containers.layer_links import link_layers
 from idunno.sandbox.containers.users import Users
 from idunno.sandbox.volumes.layout import VolumeMount
@@ -72,7 +73,12 @@ class ImageSettings(NamedTuple):
 
 
 def enclosure_for(
-    users: Users, scratch: str, images: str = "", volume: VolumeMount | None = None, cards: CardPlan | None = None
+    users: Users,
+    scratch: str,
+    images: str = "",
+    volume: VolumeMount | None = None,
+    cards: CardPlan | None = None,
+    caches: OpenCaches | None = None,
 ) -> Enclosure:
     """Of all that Podman writes, only the container's layer is on the disk. Raises OSError."""
     layer = Mount(scratch, SCRATCH, is_writable=True)
@@ -81,6 +87,9 @@ def enclosure_for(
     mounts = [layer, Mount(images, IMAGES)]
     if volume is not None:
         mounts.append(Mount(volume.files, VOLUME, is_writable=True, lock=volume.lock))
+    if caches is not None:
+        for name, lock in caches.locks.items():
+            mounts.append(Mount(str(caches.files(name)), f"{CACHES}/{name}", is_writable=True, lock=lock))
     enclosure = Enclosure(users, mounts, Storage(_ROOT, read_only=(IMAGES,)), cards)
     link_layers(enclosure, _ROOT)
     return enclosure

@@ -20,6 +20,7 @@ HOME: Final = "/run/idunno"
 IMAGES: Final = f"{HOME}/images"
 GIVEN: Final = f"{HOME}/given"
 VOLUME: Final = f"{HOME}/volume"
+CACHES: Final = f"{HOME}/caches"
 TEMPORARY: Final = f"{HOME}/tmp"
 _HIDDEN: Final = ("/run/", "/dev/shm/")
 _TMPFS: Final = "size=64m,mode=755"
@@ -38,7 +39,7 @@ class Mount(NamedTuple):
     source: str
     target: str
     is_writable: bool = False
-    lock: int | None = None  # of a volume, which exists and keeps its owner
+    lock: int | None = None  # of a volume or cache, which exists and keeps its owner
 
 
 class Enclosure:

@@ -14,6 +14,7 @@ from typing import BinaryIO, Final, NamedTuple, TypeVar
 
 from idunno.models.hosted.changed_files import has_sources, is_data, path_to_keep
 from idunno.models.hosted.companions import is_duckdb_file
+from idunno.sandbox.caches.opened import OpenCaches
 from idunno.sandbox.child import namespaces
 from idunno.sandbox.child.container_usage import CHANGES_MAX, Change, Usage, UsageFile
 from idunno.sandbox.containers.stopping import ENDED
@@ -49,8 +50,10 @@ class Meter:
     `scratch`: the folder with its own layer. `working`: its working directory. `kept`: the files
     of its volume."""
 
-    def __init__(self, first: Path, scratch: str, file: UsageFile, working: str, kept: Container[str]) -> None:
-        self._working, self._kept = os.path.normpath(working), kept
+    def __init__(
+        self, first: Path, scratch: str, file: UsageFile, working: str, kept: Container[str], caches: OpenCaches | None
+    ) -> None:
+        self._working, self._kept, self._caches = os.path.normpath(working), kept, caches
         self._first, self._processes, self._scratch, self._file = first, first.parent, Path(scratch), file
         self._segments = _open_segments(first)
         self._cpu_ticks = self._last_ticks = 0
@@ -74,7 +77,8 @@ class Meter:
             self._last_ticks = ticks
             cpu_s = self._cpu_ticks / os.sysconf("SC_CLK_TCK")
             unmapped = max(0, self._memory_file_bytes - self._mapped_bytes)
-            self._file.write(Usage(cpu_s, lasting + unmapped, threads, self._stored_bytes))
+            cached = (self._caches.size_bytes, self._caches.excess_bytes) if self._caches else (0, 0)
+            self._file.write(Usage(cpu_s, lasting + unmapped, threads, self._stored_bytes, *cached))
             time.sleep(INTERVAL_S)
 
     def watch_files(self) -> None:
@@ -82,6 +86,8 @@ class Meter:
         while True:
             before_s, ticks = time.thread_time(), self._cpu_ticks
             self._measure_files()
+            if self._caches is not None:
+                self._caches.measure(sum(self._of_each(_written_bytes)))
             pause_s = (time.thread_time() - before_s) * PAUSE_FACTOR
             due_s = time.monotonic() + pause_s
             time.sleep(min(FILES_PAUSE_MAX_S, max(FILES_INTERVAL_S, pause_s)))
@@ -169,6 +175,13 @@ def _ticks_and_threads(process: str) -> tuple[int, int]:
     with open(f"{process}/stat", "rb", buffering=0) as file:
         fields = file.read(4096).rpartition(b")")[2].split()
     return sum(map(int, fields[11:15])), int(fields[17])
+
+
+def _written_bytes(process: str) -> int:
+    """With those of the children that have ended. `wchar` lacks writes to mapped files, and
+    `write_bytes` those to some file systems."""
+    with open(f"{process}/io", "rb") as file:
+        return max(int(row.split()[1]) for row in file if row.startswith((b"wchar", b"write_bytes")))
 
 
 def _open_segments(process: Path) -> BinaryIO | None:

@@ -14,6 +14,7 @@ from typing import Final
 
 from idunno.base.errors import ModelFailed
 from idunno.base.tasks import start_process
+from idunno.sandbox.caches import plan as caches
 from idunno.sandbox.child.container import helper_command
 from idunno.sandbox.containers.configuration import error_in, search_path
 from idunno.sandbox.containers.enclosure import GIVEN
@@ -39,6 +40,7 @@ class Podman:
         self._folder = Path(directory, FOLDER).absolute()
         self.images = str(self._folder / "images")
         """The image store. It does not know which of its images run."""
+        self.caches = str(self._folder / caches.FOLDER)
 
     def new_scratch(self) -> str:
         """A path for what one container or command writes. `remove` it."""

@@ -19,6 +19,8 @@ from typing import Final
 
 from idunno.ipc import refusals as refusals_file
 from idunno.models.hosted.link_advice import Caller
+from idunno.sandbox.caches.opened import OpenCaches
+from idunno.sandbox.caches.plan import CachePlan
 from idunno.sandbox.cards.plan import CardPlan
 from idunno.sandbox.child.container import CARDS, ContainerPlan, Start, Started, helper_command, send
 from idunno.sandbox.child.container_usage import UsageFile
@@ -44,8 +46,10 @@ _NOISE: Final = re.compile(
 class Supervisor:
     """The life of one container. Raises OSError."""
 
-    def __init__(self, plan: ContainerPlan, link: socket.socket, enclosure: Enclosure) -> None:
-        self._plan, self._link, self._enclosure = plan, link, enclosure
+    def __init__(
+        self, plan: ContainerPlan, link: socket.socket, enclosure: Enclosure, caches: OpenCaches | None
+    ) -> None:
+        self._plan, self._link, self._enclosure, self._caches = plan, link, enclosure, caches
         self._network = Network(enclosure.namespace("net"))
         self._last_output = b""
         self._image = creation.ImageSettings()
@@ -78,7 +82,7 @@ class Supervisor:
             send(self._link, Started(str(error)))
             return
         first, usage = creation.first_process(self._enclosure), UsageFile(self._plan.usage)
-        self._meter = Meter(first, self._plan.scratch, usage, self._image.working_directory, self._links)
+        self._meter = Meter(first, self._plan.scratch, usage, self._image.working_directory, self._links, self._caches)
         _begin(self._meter.watch_processes)
         _begin(self._meter.watch_files)
         _begin(replaced_links.watch, list(self._links.values()))
@@ -121,8 +125,8 @@ class Supervisor:
         options.append(f"--shm-size={self._plan.memory_bytes}")
         if start.shm_bytes > self._plan.memory_bytes:
             refusals_file.warn(self._plan.own, _less_shared_memory(start.shm_bytes, self._plan.memory_bytes))
-        if self._plan.volume:
-            self._create_with_volume(options, start)
+        if self._plan.volume or self._caches:
+            self._create_with_mounts(options, start)
         else:
             enclosure.podman("create", *options, "--", self._plan.image)
             creation.make_folders(enclosure, self._image.volumes)
@@ -146,15 +150,29 @@ class Supervisor:
             return start.command
         return [*creation.INIT, *(start.command or self._image.command)]
 
-    def _create_with_volume(self, options: list[str], start: Start) -> None:
-        from idunno.sandbox.containers.volume_mounts import VolumeMounts  # other containers need no tarfile
+    def _create_with_mounts(self, options: list[str], start: Start) -> None:
+        from idunno.sandbox.containers import volume_mounts  # other containers need no tarfile
 
-        plan, warn = self._plan, partial(refusals_file.warn, self._plan.own)
-        mounts = VolumeMounts(self._enclosure, VolumeMount(*plan.volume), plan.image, self._image, start.variables)
-        options = [*options, *mounts.fill(start.command or self._image.command, warn)]
-        self._enclosure.podman("create", *options, "--", plan.image)
-        creation.make_folders(self._enclosure, [*mounts.lacking_folders, *self._image.volumes])
-        self._links = mounts.link(warn)
+        enclosure, plan, warn = self._enclosure, self._plan, partial(refusals_file.warn, self._plan.own)
+        files, volume, targets = volume_mounts.original_files(enclosure, plan.image), None, []
+        if plan.volume:
+            volume = volume_mounts.VolumeMounts(
+                enclosure, VolumeMount(*plan.volume), files, self._image, start.variables
+            )
+            options, targets = (
+                [*options, *volume.fill(start.command or self._image.command, warn)],
+                list(volume.targets),
+            )
+        if self._caches is not None:
+            sources = volume_mounts.cache_mounts(self._caches, files, self._image.user, targets, warn)
+            options = [*options, *(f"--volume={source}:{target}" for target, source in sources.items())]
+            targets += sources
+        enclosure.podman("create", *options, "--", plan.image)
+        # Podman would give these to root.
+        lacking = [str(target.parent) for target in sorted(targets) if not files.find(target.parent).exists()]
+        creation.make_folders(enclosure, [*lacking, *self._image.volumes])
+        if volume is not None:
+            self._links = volume.link(warn)
 
     def _copy_output(self, pipe: int) -> None:
         while data := os.read(pipe, CHUNK_BYTES):
@@ -201,8 +219,10 @@ def main(encoded: str) -> None:
     try:
         volume = VolumeMount(*plan.volume) if plan.volume else None
         cards = CardPlan(*plan.cards) if plan.cards else None
-        enclosure = creation.enclosure_for(new_users(), plan.scratch, plan.images, volume, cards)
-        Supervisor(plan, socket.socket(fileno=0), enclosure).serve()
+        users = new_users()
+        caches = OpenCaches(CachePlan(*plan.caches), users.root_id) if plan.caches else None
+        enclosure = creation.enclosure_for(users, plan.scratch, plan.images, volume, cards, caches)
+        Supervisor(plan, socket.socket(fileno=0), enclosure, caches).serve()
     except OSError as error:
         sys.exit(f"this node cannot run a container: {error}; `idunno doctor` on its machine names the fix")
     os._exit(0)  # the threads never end

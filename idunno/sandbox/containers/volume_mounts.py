@@ -1,4 +1,5 @@
-"""Gives a container its volume: a mount for each folder, and a link for each file.
+"""Gives a container its cache directories, and its volume: a mount for each folder, and a link for
+each file.
 
 A file is no mount, because SQLite must find its journal beside it after a crash.
 """
@@ -14,8 +15,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path, PurePosixPath
 from typing import Final
 
+from idunno.sandbox.caches.opened import OpenCaches
 from idunno.sandbox.containers import creation
-from idunno.sandbox.containers.enclosure import VOLUME, Enclosure
+from idunno.sandbox.containers.enclosure import CACHES, VOLUME, Enclosure
 from idunno.sandbox.volumes.layout import VolumeMount
 from idunno.sandbox.volumes.owners import Owner, give_to
 from idunno.sandbox.volumes.places import Places, Warn, code_refusal
@@ -25,6 +27,7 @@ WHOLE: Final = "/.idunno-volume"
 """Where links lead, in the container."""
 LINKS_MAX: Final = 40
 TABLE_BYTES_MAX: Final = 1024 * 1024
+NAMES_SHOWN: Final = 5
 _ORIGINAL: Final = "idunno-original"
 _SCRIPT: Final = re.compile(r"[\w./-]+\.(?:py|sh|R|js)\b")
 _MODULE: Final = re.compile(r"(?<=-m )[\w.]+|[\w.]+(?=:[A-Za-z_])")
@@ -75,6 +78,40 @@ class ImageFiles:
         return self._root / path.relative_to("/")
 
 
+def original_files(enclosure: Enclosure, image: str) -> ImageFiles:
+    """Raises OSError."""
+    enclosure.podman("create", f"--name={_ORIGINAL}", *creation.NEVER_STARTED, "--", image)
+    return _files_of(enclosure, _ORIGINAL)
+
+
+def _files_of(enclosure: Enclosure, container: str) -> ImageFiles:
+    return ImageFiles(enclosure.path(enclosure.podman("mount", container).strip()))
+
+
+def cache_mounts(
+    caches: OpenCaches, image: ImageFiles, user: str, taken: Sequence[PurePosixPath], warn: Warn
+) -> dict[PurePosixPath, str]:
+    """Enter the caches, and return the source of each target. `user`: the image's USER. `taken`:
+    the targets of its volume. Raises OSError."""
+    owner, mounts = image.account(user)[0], dict[PurePosixPath, str]()
+    for name, path in caches.plan.paths.items():
+        target, place = image.resolved(path), image.find(path)
+        if target.parent == target or ":" in str(target) or (place.exists() and not place.is_dir()):
+            raise OSError(f"the cache directory {path} leads to {target} in the image: name another folder")
+        for other in (*taken, *mounts):
+            if other.is_relative_to(target) or target.is_relative_to(other):
+                raise OSError(f"the cache directory {path} overlaps {other}, which is kept too: unset one of them")
+        if place.exists() and (hidden := sorted(os.listdir(place))):
+            names = ", ".join(hidden[:NAMES_SHOWN]) + ", ..." * (len(hidden) > NAMES_SHOWN)
+            warn(
+                f"the cache directory {path} hides what the image has there ({names}): if the app needs that, "
+                "or `--fetch` has put it there, cache another folder"
+            )
+        mounts[target] = f"{CACHES}/{name}/{owner.user}"
+    caches.enter(owner, warn)
+    return mounts
+
+
 class VolumeMounts:
     """Call `fill` before the container is created, and `link` before it starts. Raises OSError."""
 
@@ -82,20 +119,19 @@ class VolumeMounts:
         self,
         enclosure: Enclosure,
         volume: VolumeMount,
-        image: str,
+        image: ImageFiles,
         settings: creation.ImageSettings,
         variables: Mapping[str, str],
     ) -> None:
-        self._enclosure, self._top, self._paths = enclosure, Path(volume.files), volume.paths
-        enclosure.podman("create", f"--name={_ORIGINAL}", *creation.NEVER_STARTED, "--", image)
-        self._image = self._files_of(_ORIGINAL)
+        self._enclosure, self._top = enclosure, Path(volume.files)
+        self._image = image
         user, home = self._image.account(settings.user)
         self._root_id = enclosure.users.root_id
         self._owner = Owner(self._root_id + user.user, self._root_id + user.group)
         self._working = self._image.resolved(settings.working_directory)
         self._home = self._image.resolved(variables.get("HOME") or settings.home or home or self._working)
         self._links: dict[PurePosixPath, Path] = {}
-        self.lacking_folders: list[str] = []  # above the mounts; Podman would give them to root
+        self.targets = {self._target(path): path for path in volume.paths}
 
     def fill(self, command: Sequence[str], warn: Warn) -> list[str]:
         """Returns the options of `podman create`."""
@@ -103,15 +139,13 @@ class VolumeMounts:
         self._top.chmod(0o777)  # as for a new folder in places.py
         places, code = Places(self._top, warn, self._set_owner), self._code(" ".join(command))
         options = []
-        for target, path in sorted({self._target(path): path for path in self._paths}.items()):
+        for target, path in sorted(self.targets.items()):
             if target.parent == target or any(file.is_relative_to(target) for file in code):
                 raise code_refusal(path)
             place = places.prepare(path, self._image.find(target), self._spellings(target))
             source = VOLUME / place.path.relative_to(self._top)
             if ":" in f"{source}{target}":
                 raise OSError(f"the volume path {path} leads to a name with a colon, which Podman cannot mount")
-            if not self._image.find(target.parent).exists():
-                self.lacking_folders.append(str(target.parent))
             if place.is_file:
                 self._links[target] = place.path
             else:
@@ -129,14 +163,11 @@ class VolumeMounts:
                 member.type, member.linkname = tarfile.SYMTYPE, str(WHOLE / place.relative_to(self._top))
                 tar.addfile(member)
         self._enclosure.podman("cp", "-", f"{creation.NAME}:/", given=archive.getvalue())
-        files = self._files_of(creation.NAME)
+        files = _files_of(self._enclosure, creation.NAME)
         return {
             str(target): WatchedLink(held(files.find(target.parent) / target.name), held(place), warn)
             for target, place in self._links.items()
         }
-
-    def _files_of(self, container: str) -> ImageFiles:
-        return ImageFiles(self._enclosure.path(self._enclosure.podman("mount", container).strip()))
 
     def _target(self, path: str) -> PurePosixPath:
         return self._image.resolved(self._home / path[2:] if path.startswith("~/") else self._working / path)

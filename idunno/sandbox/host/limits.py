@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 from idunno.base.descriptors import read_kernel_file
 from idunno.base.tasks import until_beat_s
+from idunno.sandbox.caches.plan import EXCESS_BYTES_MAX, CachePlan
 from idunno.sandbox.child.container_usage import Usage
 from idunno.sandbox.host.folders import stored_bytes
 
@@ -27,6 +28,8 @@ IDLE_S: Final = 1.0
 """The polling intervals for a process that has used CPU time since the last check, or none."""
 DISK_RESERVE: Final = 1024**3
 """The free bytes that no process may take, because the node's log needs them."""
+CACHE_MARGIN: Final = 2 * 1024**3
+"""Caches leave this much more free than the file store does: they grow between two measurements."""
 DISK_QUOTA_MIN: Final = 16 * 1024**2
 """A process may always write this many bytes."""
 CONTAINER_THREADS_MAX: Final = 2_048
@@ -46,6 +49,7 @@ class Limits(NamedTuple):
     threads: int = max(256, 8 * (os.cpu_count() or 1))
     disk_setting: str = "sandbox_disk"  # where `disk_bytes` comes from
     container_threads: int = CONTAINER_THREADS_MAX
+    store_floor_bytes: int = 0  # the free bytes below which the node's file store takes no block
 
 
 class PrintMeter:
@@ -79,10 +83,11 @@ async def exceeded_limit(
     own_limit: Callable[[], int],
     of_container: Callable[[], Usage],
     volume: str = "",
+    caches: CachePlan | None = None,
 ) -> str:
     """Monitor a process that writes in `folder`. Returns why it must end; "" if it is exiting.
     `own_limit`: its model's, of memory. The node can bear a late check of that one. Of the folder
-    `volume`, only open files without a name count here."""
+    `volume`, only open files without a name count here. `caches`: those of its container."""
     loop = asyncio.get_running_loop()
     ticks, in_files, disk_due_s, is_stale = -1, 0, 0.0, True
     container = Usage()
@@ -109,6 +114,8 @@ async def exceeded_limit(
             if stored > quota:
                 setting = f"{limits.disk_setting} in node.toml" if limits.disk_setting else "a fixed limit"
                 why = setting if quota == limits.disk_bytes else "the disk is nearly full"
+                if container.stored_bytes and quota == limits.disk_bytes:
+                    why += "; for downloads, give it a folder with `idunno config --cache-dir`"
                 return SizeLimit(f"it wrote {megabytes(stored)} to the disk, and may write {megabytes(quota)} ({why})")
             # A process that has just worked may still write megabytes before its next tick.
             is_stale, disk_due_s = has_worked, loop.time() + min(IDLE_S, (quota - stored) / DISK_BYTES_PER_S)
@@ -120,6 +127,8 @@ async def exceeded_limit(
             )
         if why := above_own_limit(resident + in_files, own_limit()):
             return why
+        if caches is not None and container.cache_excess_bytes > EXCESS_BYTES_MAX:
+            return caches.why_full(container.cached_bytes)
         if threads > limits.threads:
             return f"it started {threads} threads, and may have {limits.threads}"
         if container.threads > limits.container_threads:

@@ -26,13 +26,14 @@ from idunno.ipc.spawn import HASH_SEED, INHERITED, VARIABLES
 from idunno.models.hosted.cards import NO_CARDS, Cards
 from idunno.models.hosted.devices import Gpu
 from idunno.models.hosted.volumes import SIZE_MAX
+from idunno.sandbox.caches.plan import CachePlan, Caches
 from idunno.sandbox.cards.hold import CardHold
 from idunno.sandbox.cards.plan import CardPlan
 from idunno.sandbox.child import java, launcher
 from idunno.sandbox.child.container_usage import Usage, UsageFile
 from idunno.sandbox.child.readable import holder_of, node_python
 from idunno.sandbox.host.connect_calls import supervise_connects
-from idunno.sandbox.host.limits import Limits, PrintMeter, above_own_limit, exceeded_limit, memory_of
+from idunno.sandbox.host.limits import CACHE_MARGIN, Limits, PrintMeter, above_own_limit, exceeded_limit, memory_of
 from idunno.sandbox.host.memory_guard import MemoryGuard
 from idunno.sandbox.host.process_folders import ProcessFolder, ProcessFolders
 from idunno.sandbox.volumes.layout import VolumeMount
@@ -78,9 +79,11 @@ class Pipes(asyncio.subprocess.SubprocessStreamProtocol):
 class ContainerFiles:
     """What the node holds for the container of one process."""
 
-    def __init__(self, podman: Podman) -> None:
+    def __init__(self, podman: Podman, caches: Caches | None, limits: Limits) -> None:
         self._podman, self._scratch = podman, podman.new_scratch()
         self.usage = UsageFile()
+        reserve_bytes = limits.store_floor_bytes + CACHE_MARGIN
+        self.caches = None if caches is None else CachePlan(*caches, podman.caches, reserve_bytes)
         self._hold: CardHold | None = None
         self._cards: CardPlan | None = None
 
@@ -120,6 +123,7 @@ class ContainerFiles:
             memory_bytes,
             links,
             self._cards or (),
+            self.caches or (),
         )
         return plan._replace(container=container, network=True, ports=(), volume="")
 
@@ -225,6 +229,7 @@ class Sandbox:
                 lambda: self.memory_limit,
                 self.container_usage,
                 volume,
+                self.container.caches if self.container else None,
             )
             self.kill_for(why)
         except Exception:
@@ -306,6 +311,7 @@ class Sandboxes:
         gpu: Gpu | None = None,
         image: str = "",
         cards: Cards = NO_CARDS,
+        caches: Caches | None = None,
         memory_limit: int = 0,
         links: Sequence[tuple[str, int, int]] = (),
         volume: VolumeMount | None = None,
@@ -321,6 +327,7 @@ class Sandboxes:
         container. `memory_limit`: as in Sandbox, for the size of that one's /dev/shm. `forks`: the
         server that forks it; None: it is a new interpreter. `links`: as in ContainerPlan.
         `cards`: the GPUs of its container, which starts when earlier ones have left them.
+        `caches`: its cache directories.
         """
         loop, limits = asyncio.get_running_loop(), limits or self.limits
         folder = await self._folders.fixed(volume.model) if volume and not image else self._folders.new()
@@ -355,7 +362,7 @@ class Sandboxes:
             plan, inherited = plan._replace(volume=volume.files, file_bytes_max=2 * SIZE_MAX), (*inherited, volume.lock)
         container, supervisor = None, None
         try:
-            container = ContainerFiles(self.podman) if image else None
+            container = ContainerFiles(self.podman, caches, limits) if image else None
             if container is not None:
                 if cards.gpus:
                     await container.take_cards(self.directory, cards)

@@ -45,6 +45,7 @@ class ChildFactory:
                 gpu=spec.gpu,
                 image=spec.image,
                 cards=spec.cards,
+                caches=spec.settings.caches,
                 memory_limit=spec.settings.memory_bytes,
                 links=() if channel is None else _links_of(spec, channel),
                 volume=spec.volume,

@@ -10,6 +10,7 @@ from idunno.models.hosted.cards import NO_CARDS, Cards
 from idunno.models.hosted.devices import Gpu
 from idunno.models.hosted.links import Link
 from idunno.models.timeouts import NO_TIMEOUTS, TimeoutSettings
+from idunno.sandbox.caches.plan import Caches
 from idunno.sandbox.volumes.layout import VolumeMount
 
 
@@ -37,6 +38,7 @@ class ProcessSettings:
     hosts: tuple[str, ...] = field(default=(), compare=False)  # the same; a change replaces no process
     timeouts: TimeoutSettings = NO_TIMEOUTS
     links: tuple[Link, ...] = ()  # only a container has any
+    caches: Caches | None = None  # likewise
     likely_target: str = field(default="", compare=False)  # as in link_advice.Caller
 
     @property

@@ -25,6 +25,6 @@ def world_with(*reports: ContainerSupport) -> World:
 
 
 def deploy(world: World, actor: Actor, **more) -> None:
-    name = model_directory("app") + "deploy/entry"
+    name = model_directory("app") + f"deploy{len(world.log)}/entry"
     file = ModelFile("entry", name, world.put(name, "x", actor), 10, (block("x"),))
     world.do(c.Deploy("app", "web", (file,), 0, 0, 1000, 0, 0, (), needs=Needs(container="amd64"), **more), actor)

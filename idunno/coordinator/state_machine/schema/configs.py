@@ -33,6 +33,8 @@ class ConfigRecord(Record, frozen=True):
     # The targets of links that it does not call, because they had no version, each with the user
     # from whom one is expected, or "". So taking a free name gets nobody its calls.
     awaited: dict[str, str] = msgspec.field(default_factory=dict)
+    # For each of `config.cache_dirs`, a number that no earlier one has had. From version 10 on.
+    cache_ids: dict[str, int] = msgspec.field(default_factory=dict)
 
 
 class ConfigTable:

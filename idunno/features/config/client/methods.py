@@ -23,7 +23,7 @@ from idunno.models.hosted.access import checked_ports
 from idunno.models.hosted.config import ModelConfig, entries, normal_host, size_bytes, timeout_seconds, version_needed
 from idunno.models.hosted.links import links_setting
 from idunno.models.hosted.variables import check_name, checked_variables
-from idunno.models.hosted.volumes import normal_path
+from idunno.models.hosted.volumes import normal_folder, normal_path
 from idunno.planner.runs.env_files import read_env_file
 from idunno.scheduler.api.calls import ByModel
 
@@ -66,6 +66,8 @@ class Configs(Base):
         keep_logs: bool | None = None,
         volumes: Sequence[str] = (),
         volume_size: int | str = 0,
+        cache_dirs: Sequence[str] = (),
+        cache_size: int | str = 0,
         load_timeout: int | str = 0,
         request_timeout: int | str = 0,
         stop_timeout: int | str = 0,
@@ -83,6 +85,9 @@ class Configs(Base):
         each process, as in "2GB". `health` is a path of the web app. Only admins add `hosts`, or
         make them `public`. `volumes` adds folders or files that outlast processes and versions, up
         to `volume_size` (10 GB) in all: see `idunno docs volumes`. `told` gets notices.
+
+        `cache_dirs` adds folders of its container that each worker keeps, up to `cache_size`
+        (200 GB) in all: see `idunno docs containers`.
 
         A process has `load_timeout` for its start, `request_timeout` for one call, and
         `stop_timeout` for its shutdown, each in seconds or as in "15m". They override model.toml.
@@ -117,6 +122,8 @@ class Configs(Base):
             keep_logs=keep_logs or False,
             volumes=tuple(map(normal_path, as_names(volumes))),
             volume_size=size_bytes("volume_size", volume_size),
+            cache_dirs=tuple(map(normal_folder, as_names(cache_dirs))),
+            cache_size=size_bytes("cache_size", cache_size),
             load_timeout=timeout_seconds("load_timeout", load_timeout),
             request_timeout=timeout_seconds("request_timeout", request_timeout),
             stop_timeout=timeout_seconds("stop_timeout", stop_timeout),

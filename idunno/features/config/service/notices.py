@@ -60,6 +60,8 @@ def notices(machine: MachineState, command: SetConfig, before: ModelConfig, user
     warnings += map(folder_advice, filter(has_companions, given.volumes))
     if given.volume_size and not machine.configs.of(model).volumes:
         warnings.append("the size has no effect until `--volume PATH` names what to keep")
+    if given.cache_size and not machine.configs.of(model).cache_dirs:
+        warnings.append("the size has no effect until `--cache-dir PATH` names what to keep")
     if given.for_code:
         denied = (one for one in machine.registry.versions(model)[1:] if one.denied)
         warnings += [f"version {one.version} cannot serve again, because {one.denied}" for one in denied]
@@ -114,6 +116,8 @@ def _unused(serving: ModelRecord, given: ModelConfig) -> Iterator[str]:
     for_code = replace(given.for_code, volumes=given.volumes, links={})
     if for_code and not runs_code(serving.runtime):
         yield f"{version}, which runs no code of yours: it does not use {some_of(list(entries(for_code)))}"
+    if given.cache_dirs and not serving.needs.container:
+        yield f"version {serving.version} is no container, so it has no use for a cache directory"
     if serving.runtime != WEB and (for_apps := ModelConfig(health=given.health, hosts=given.hosts)):
         yield f"{version}, and no web app: it does not use {some_of(list(entries(for_apps)))}"
 

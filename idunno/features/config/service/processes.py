@@ -19,6 +19,7 @@ from idunno.models.timeouts import TimeoutSettings
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.scheduler.state.unconfined import runs_code
+from idunno.worker.caches import caches_of
 from idunno.worker.core.model_memory import Key
 from idunno.worker.core.process_spec import ProcessSettings
 from idunno.worker.hosting.host import ModelHost
@@ -92,6 +93,7 @@ class ClusterSettings(SettingsSource):
             volumes=config.volumes if has_code else (),
             hosts=config.hosts,
             links=tuple(sorted(links_in(config.links))) if version.needs.container else (),
+            caches=caches_of(self._node.machine, version),
         )
 
     def _likely_target(self, version: ModelRecord) -> str:

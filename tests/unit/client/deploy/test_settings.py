@@ -138,3 +138,9 @@ def test_a_config_table_is_read_as_the_cluster_stores_it_and_written_back():
 def test_a_bad_config_table_is_refused(line):
     with pytest.raises(InvalidArgument, match=r"models\.m\.config"):
         read(f"[models.m.config]\n{line}".encode())
+
+
+@pytest.mark.parametrize("runtime", ["python", "onnx", "web"])
+def test_a_version_without_a_container_has_no_use_for_a_cache(runtime):
+    note = settings_note("m", spec(ModelConfig(cache_dirs=("/root/.cache",)), runtime=runtime))
+    assert note.endswith("has no use for cache-dir./root/.cache")

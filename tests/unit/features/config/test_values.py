@@ -38,6 +38,8 @@ FULL = ModelConfig(
     True,
     900,
     120,
+    ("/models", "/root/.cache"),
+    10**11,
 )
 
 

@@ -1,0 +1,1 @@
+"""The cache directories of containers (decision 91)."""
