@@ -65,7 +65,11 @@ async def web_urls(cluster: Cluster, info: ModelInfo, waiting: Callable[[str], N
     members = [member for member in await cluster.members() if member.state == "active"]
     local = await _local_members(cluster, members)
     is_page = container is not None and bool(container.framework)
-    return app_urls(App(name, await config_of(cluster, name), at_domain, members, local, is_page))
+    urls = app_urls(App(name, await config_of(cluster, name), at_domain, members, local, is_page))
+    if container is not None and "--task" in dict(container.flags):
+        as_model = f"those are the engine's own paths; OpenAI's clients call the cluster's /v1, with the model {name}"
+        return urls._replace(advice=[as_model, *urls.advice])
+    return urls
 
 
 def model_urls(name: str, own: Hosts) -> WebUrls:

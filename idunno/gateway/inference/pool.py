@@ -67,8 +67,7 @@ class ReplicaPool:
     def set_route(self, route: ModelRoute | None) -> None:
         self.route = route
         signature = self.queue.signature = None if route is None else route.signature
-        has_slots = signature is not None and signature.stepwise and (signature.kind == "gguf" or signature.is_engine)
-        self._slots = signature.concurrency if signature is not None and has_slots else 0
+        self._slots = signature.concurrency if signature and (signature.kind == "gguf" or signature.is_engine) else 0
         self.is_stepwise = route is not None and route.is_stepwise
         self.replicas.update(() if route is None else route.holders, self._outbound.announced(self.key))
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 import base64
 import json
 import struct
+import threading
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -125,6 +126,33 @@ def test_a_model_without_a_chat_template_serves_completions(servers, load):
     assert model.signature.endpoints == ("completions",)
     assert answer(model, "completions", prompt="hi")["choices"][0]["text"] == "hi!"
     assert Process(model)(["hi"])[0][0]["text"] == "hi!"
+
+
+@pytest.mark.parametrize("asked", ["max_tokens", "max_completion_tokens"])
+@pytest.mark.parametrize(
+    ("obeyed", "status"), [("max_tokens", 200), ("max_completion_tokens", 200), ("max_completion_tokens", 400)]
+)
+def test_a_limit_of_tokens_gets_the_name_that_the_server_obeys(servers, load, obeyed, status, asked):
+    def respond(it):
+        usage = {"completion_tokens": it.body.get(obeyed, 500)}
+        it.json({"choices": [], "usage": usage}, 200 if obeyed in it.body else status)
+
+    servers[0].respond = respond
+    model = load(servers[:1], signature=load(servers[:1]).signature)
+    assert ask(model, **{asked: 7})[1].completion_tokens == 7
+    assert servers[0].seen[0][2].keys() == {"model", "messages", obeyed}
+
+
+def test_of_two_limits_the_new_one_wins(servers, load):
+    ask(load(servers[:1]), "completions", prompt="hi", max_tokens=9, max_completion_tokens=7)
+    assert servers[0].seen[0][2] == {"model": "theirs", "prompt": "hi", "max_tokens": 7}
+
+
+def test_the_parts_of_a_batch_are_in_the_server_together(servers, load):
+    model, together = load(servers[:1], "embeddings", batch_requests=3), threading.Barrier(3, timeout=10)
+    servers[0].respond = lambda it: (together.wait(), it.usual())
+    texts = ["a" * length for length in range(1, 97)]
+    assert [vector[0] for vector in model.inner.predictor.predict(texts)] == list(range(1, 97))
 
 
 def test_only_the_name_changes_and_the_connection_is_reused(servers, load):

@@ -9,6 +9,7 @@ Rule 2: a request that loses a dying engine does not fail here. The process ends
 from __future__ import annotations
 
 import asyncio
+import re
 import sys
 import time
 from collections import deque
@@ -40,9 +41,13 @@ CONVERSATIONS_MAX: Final = 64
 
 def _key(engine: Engine, setup: Setup) -> str:
     """Raises ModelFailed."""
-    if engine.key_env and engine.key_env not in setup.variables:  # it may be the key itself, so it is not quoted
+    if not engine.key_env:
+        return ""
+    if engine.key_env not in setup.variables:  # it may be the key itself, so it is not quoted
         raise ModelFailed("the container has no variable of the name in key_env: give it one with `--secret`")
-    return setup.variables.get(engine.key_env, "").strip()
+    if not re.fullmatch(r"[!-~]{8,}", key := setup.variables[engine.key_env]):  # answers would lose a short one
+        raise ModelFailed(f"the key in {engine.key_env} must have at least 8 ASCII characters, and no spaces")
+    return key
 
 
 class EngineRelay:

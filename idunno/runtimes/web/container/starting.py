@@ -15,13 +15,15 @@ from idunno.runner.interface.container import AppContainer
 from idunno.runtimes.web.container.app import exit_text
 from idunno.runtimes.web.container.connection import Address, Broken, Connection, connect
 from idunno.runtimes.web.container.headers import request_head
-from idunno.runtimes.web.container.ports import UNLIKELY_S, Answer, PortChoice
+from idunno.runtimes.web.container.ports import RANDOM_PORTS, UNLIKELY_S, Answer, PortChoice
 
 STEP_S: Final = 0.05
 ASK_AGAIN_MAX_S: Final = 1.0
 PAGE_S: Final = 0.2
 """How long a probe waits for the body of its response."""
 PORTS_MAX: Final = 64
+NCCL_PORT: Final = 28028
+"""That of its diagnostics. Its other ports are random."""
 BUSY_CORES: Final = 0.05
 """An idle server's timers use less."""
 BUSY_WINDOW_S: Final = 1.0
@@ -138,6 +140,9 @@ class Startup:
         """Probe the ports that are open now, by IPv4 if they have both."""
         addresses: dict[int, Address] = {}
         for host, port in sorted(self._container.listening(), key=lambda one: (one[1], ":" in one[0])):
+            may_be_nccl = self._container.has_gpus and (port in RANDOM_PORTS or port == NCCL_PORT)
+            if may_be_nccl and port not in self._choice.expected:  # an HTTP request can hang or crash it
+                continue
             if len(addresses) < PORTS_MAX or port == self._choice.given:
                 addresses.setdefault(port, (host, port))
         for port, probe in list(self._probes.items()):

@@ -1,6 +1,7 @@
 """What a redeploy keeps of the serving version, and what printed commands repeat."""
 
 import shlex
+from functools import partial
 
 import pytest
 
@@ -9,6 +10,7 @@ from idunno.models.hosted.access import Access
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.containers import Container
 from idunno.models.kinds.launch import Entry, GivenOptions, Launch
+from idunno.models.kinds.repositories import Choices
 from idunno.planner.builds.redeploy import kept_options, with_foreign_code
 from idunno.planner.runs.options import ProjectOptions, ServingFlags
 from tests.containers.engine import write_files
@@ -51,6 +53,17 @@ def test_a_container_keeps_what_still_applies(project):
     assert kept(old) == "--route /p"
     (project / "Dockerfile").write_text("FROM python")
     assert "--apt" not in kept(old, in_container=True)
+
+
+def test_an_engine_keeps_its_task_and_options_until_a_route_replaces_them():
+    flags = ("--task", "chat"), ("--option", "batch_requests=8"), ("--option", "model=a=b")
+    engine = Entry(launch=Launch(container=Container("", "amd64", flags=flags)))
+    app = Entry(launch=Launch(route="/p", container=Container("", "amd64")))
+    image = partial(kept, path="image:engine", in_container=True)
+    assert image(engine) == "--task chat --option batch_requests=8 --option model=a=b"
+    given = Choices("embeddings", options={"model": "c"})
+    assert image(engine, choices=given) == "--task embeddings --option batch_requests=8 --option model=c"
+    assert (image(engine, route="/p"), image(app, choices=Choices("chat"))) == ("--route /p", "--task chat")
 
 
 @pytest.mark.parametrize("name", ["gone.txt", __file__], ids=["missing", "outside"])

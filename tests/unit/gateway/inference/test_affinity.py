@@ -131,8 +131,11 @@ def test_a_canary_keeps_its_conversations_and_its_share():
         assert abs(versions([topic] * 200).count(2) - 50) <= LEAD_MAX + 1
 
 
-def chat(w, topic, number, holders=()):
-    signature = Signature(kind="gguf", inputs=[], outputs=[], concurrency=SLOTS)
+GGUF = Signature(kind="gguf", inputs=[], outputs=[], concurrency=SLOTS)
+ENGINE = Signature(kind="web", inputs=[], outputs=[], concurrency=SLOTS, port=8000, endpoints=(CHAT,))
+
+
+def chat(w, topic, number, holders=(), signature=GGUF):
     route = ModelRoute(model="m", version=1, state="deployed", signature=signature, holders=holders)
     w.dispatcher.change_routes([route], [])
     request, body = Request(), msgspec.json.encode({"messages": conversation(topic, number)})
@@ -141,11 +144,12 @@ def chat(w, topic, number, holders=()):
     return request
 
 
-async def test_a_conversation_returns_to_its_process_on_a_node_with_several():
+@pytest.mark.parametrize("signature", [GGUF, ENGINE], ids=["gguf", "engine"])
+async def test_a_conversation_returns_to_its_process_on_a_node_with_several(signature):
     async with world() as w:
         processes = {topic: Process(w) for topic in "ab"}
         for topic, number in ("a", 1), ("b", 1), ("b", 2), ("b", 3), ("a", 2):
-            request = chat(w, topic, number)
+            request = chat(w, topic, number, signature=signature)
             batch, _ = await processes[topic].next_batch()
             slots = SlotReport([turn(topic, number).kept])
             response = BatchResponse(batch.id, [1], 0.0, streamed=True, calls=CallLoad([], 0, 0), slots=slots)

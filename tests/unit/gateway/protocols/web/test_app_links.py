@@ -34,6 +34,18 @@ async def test_an_app_gets_every_path_but_no_key_or_forwarded_header(through):
     assert front.seen == ["authorization: Bearer own"]
 
 
+async def test_an_engine_gets_the_clusters_v1_beside_its_own_paths(through):
+    front = through(TO_APP)
+    assert front.send("GET /v1/models") is None
+    route = front.backend.routes["shop"]
+    engine = replace(route.signature, port=8000, endpoints=("chat/completions",))
+    front.backend.routes["shop"] = replace(route, signature=engine)
+    front.server.change(TO_APP, 10)
+    assert front.send("GET /v1/models") == 200
+    assert [one["id"] for one in json.loads(front.client.answers()[0][2])["data"]] == ["shop"]
+    assert (front.send("GET /slots"), front.heads[-1].path) == (None, b"/slots")
+
+
 @pytest.mark.parametrize("key", ["none", KEY])
 async def test_no_key_changes_the_routes_of_a_model(through, key):
     front, header = through(TO_MODEL), f"authorization: Bearer {key}"
