@@ -56,7 +56,7 @@ def container_plan(path: str | Path, request: DeployRequest, expected: Iterable[
 def _checked_plan(path: str | Path, request: DeployRequest, expected: Iterable[Path]) -> ContainerPlan:
     options = replace(request.project, container=True, path=request.project.path or str(path), needs=request.needs)
     if request.api:
-        raise InvalidArgument("a container takes no --api: omit that")
+        raise InvalidArgument("a container takes no `--api`: omit that")
     if request.choices.task and options.route:
         raise InvalidArgument("--route and --task both say what a container does with rows: give only one")
     engine_of(request.choices)  # it is checked before the build

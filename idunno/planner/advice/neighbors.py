@@ -69,7 +69,7 @@ def _service_of(attempt: Attempt, folder: Folder) -> Recipe | None:
 def _other_servers(folder: Folder, app: Recipe) -> Iterator[Recipe]:
     """Those that the path of their Dockerfile selects."""
     built = [one for one in applied_services(folder) if one.source == app.source and one.dockerfile in folder.files]
-    servers = [one for one in built if _http_port(one) or _called_port(folder, app, one)]
+    servers = [one for one in built if one.name != app.name and (_http_port(one) or _called_port(folder, app, one))]
     dockerfiles = [app.dockerfile, *(one.dockerfile for one in servers)]
     return (one for one in servers if dockerfiles.count(one.dockerfile) == 1)
 

@@ -221,7 +221,7 @@ class ProjectOptions:
     def deploy_command(self) -> str:
         """The whole command, as an indented line."""
         whole, others = self.with_serving_flags(), OTHER_WORDS.get()
-        own = [flag for flag in whole.flags() if flag not in pairwise(others)]  # both may have `--task`
+        own = [flag for flag in whole.flags() if flag not in set(pairwise(others))]  # both may have `--task`
         flags = [others, *own, *(("--secret", name) for name in whole.access.secrets)]
         flags += [("--network", str(port)) for port in whole.access.ports]
         flags += [(flag, str(number)) for flag, number in self.serving.numbers.items() if flag not in others]

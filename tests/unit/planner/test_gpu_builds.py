@@ -101,6 +101,7 @@ def test_a_gpu_gets_the_dockerfile_for_it(files, chosen):
 def test_a_variant_with_the_same_entry_point_starts_as_the_service_does():
     build = plan_of(BOTH | {"compose.yaml": COMPOSE % "command: [--preload]"}, needs=ON_GPU).build
     assert (build.project.dockerfile, build.service.command) == ("Dockerfile.gpu", ("--preload",))
+    assert "idunno deploy" not in report({}, "--container", "--device", "gpu")  # that is no other service
 
 
 def test_a_named_build_for_cpus_is_built_with_a_warning():

@@ -118,7 +118,7 @@ def test_forgotten_options_are_dropped_and_changed_ones_are_not():
         ("Dockerfile", {"relax": True}, "--relax does not apply"),
         ("Dockerfile", {"python": "3.9"}, "with its own Dockerfile"),
         ("Dockerfile", {"web": "a:b"}, "--command"),
-        ("Dockerfile", {"api": "a"}, "takes no --api"),
+        ("Dockerfile", {"api": "a"}, "takes no `--api`"),
         ("Dockerfile", {"command": "a 'b"}, "cannot be read"),
         ("Dockerfile", {"port": 70000}, "from 1 to 65535"),
         ("image:a", {"apt": "jq"}, "already built"),
