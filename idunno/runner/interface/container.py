@@ -14,6 +14,7 @@ class AppContainer(Protocol):
 
     linked_ports: Sequence[int]
     """The ports at which its localhost leads to a link, unless the app takes them."""
+    has_gpus: bool
 
     def start(self, variables: Mapping[str, str], settings: Container, own_ports: Sequence[int] = ()) -> None:
         """Start it, once. `variables` override the image's. The app may listen at `own_ports`. At

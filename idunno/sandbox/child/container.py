@@ -93,7 +93,8 @@ class SupervisedContainer:
         self._relayed: Sequence[int] = ()
         self._status: int | None = None
         self._ended = threading.Event()
-        self._has_cards, self._responses = bool(plan.cards), queue.SimpleQueue[bool]()
+        self.has_gpus = bool(plan.cards)
+        self._responses = queue.SimpleQueue[bool]()
 
     def start(self, variables: Mapping[str, str], settings: Container, own_ports: Sequence[int] = ()) -> None:
         of_compose = settings.stop_signal, settings.has_init, settings.shm_bytes
@@ -113,7 +114,7 @@ class SupervisedContainer:
         return self._usage.read().cpu_s
 
     def ignores_its_gpus(self) -> bool:
-        if not self._has_cards:
+        if not self.has_gpus:
             return False
         send(self._link, CARDS)
         try:

@@ -27,6 +27,7 @@ class FakeContainer:
     """An AppContainer that runs Python, with its port as the last argument."""
 
     linked_ports = ()
+    has_gpus = False
 
     def __init__(self):
         with socket.create_server(("127.0.0.1", 0)) as free:

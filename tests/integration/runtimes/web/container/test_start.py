@@ -1,5 +1,6 @@
 """How a container's version starts and stops."""
 
+import select
 import socket
 
 import pytest
@@ -69,3 +70,12 @@ def test_a_route_that_is_surely_missing_is_refused(load, route):
 @pytest.mark.slow
 def test_pages_with_absolute_links_get_a_warning(load):
     assert [".localhost" in one for one in load(("-c", FLASK)).warnings] == [True]
+
+
+@pytest.mark.parametrize("has_gpus", [False, True])
+def test_the_random_ports_of_an_engine_on_gpus_are_not_probed(load, container, has_gpus):
+    with socket.create_server(("127.0.0.1", 0)) as of_nccl:
+        of_app, container.has_gpus = container.listening, has_gpus
+        container.listening = lambda: [of_nccl.getsockname(), *of_app()]
+        load()
+        assert bool(select.select([of_nccl], [], [], 0)[0]) != has_gpus
