@@ -36,7 +36,7 @@ from idunno.coordinator.state_machine.schema.commands import (
 )
 from idunno.coordinator.state_machine.schema.records import UPSTREAM, ModelFile, ModelRecord, deployer_of
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
-from idunno.coordinator.state_machine.state.model_files import logged_files
+from idunno.coordinator.state_machine.state.registry_checks import logged_files
 from idunno.models.fetched.record import INDEX_PATH
 from idunno.models.hosted.access import NO_ACCESS
 from idunno.models.hosted.config import CONFIG_SINCE, ModelConfig

@@ -8,7 +8,7 @@ from idunno.consensus.core.messages import PAYLOAD_BYTES_MAX
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.names import private_directory
 from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX, Block, ModelFile
-from idunno.coordinator.state_machine.state.model_files import logged_files
+from idunno.coordinator.state_machine.state.registry_checks import logged_files
 from idunno.models.hosted.needs import Needs
 from idunno.models.images.config import IMAGE_BYTES_MAX, LARGE_IMAGES_SINCE
 from idunno.scheduler.handlers.models import FILES_BYTES_MAX

@@ -3,21 +3,26 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from idunno.base.errors import Conflict, InvalidArgument
 from idunno.base.ids import check_label
 from idunno.coordinator.state_machine.schema.commands import (
     Configure,
     Deploy,
 )
+from idunno.coordinator.state_machine.schema.names import is_private
 from idunno.coordinator.state_machine.schema.records import (
     NEVER_SERVED,
     ModelFile,
     ModelRecord,
 )
-from idunno.coordinator.state_machine.state.model_files import with_blocks
 from idunno.coordinator.state_machine.state.namespace import Namespace
+from idunno.models.images.config import LARGE_IMAGES_SINCE
 
 MODEL_FILES_MAX: Final = 1_000
+LOGGED_BLOCKS_MAX: Final = 4_000
+"""Of one deploy. Their ids take 330 kB of a log entry's 512 KiB."""
 BATCH_SIZE_MAX: Final = 1_000_000
 WEIGHT_MAX: Final = 1_000_000  # thousandths: a thousand times the default
 
@@ -56,13 +61,27 @@ def check_range(what: str, value: int, low: int, high: int) -> None:
         raise InvalidArgument(f"{what} is {value}: it must be {low} to {high}")
 
 
+def logged_files(files: tuple[ModelFile, ...], machine_version: int) -> tuple[ModelFile, ...]:
+    """For the command. The block ids of a large image exceed a log entry, so they are left to the
+    namespace, where only the deployer can have stored a private file."""
+    if machine_version < LARGE_IMAGES_SINCE or sum(len(file.blocks) for file in files) <= LOGGED_BLOCKS_MAX:
+        return files
+    return tuple(replace(file, blocks=()) if is_private(file.name) else file for file in files)
+
+
+def _with_blocks(file: ModelFile, namespace: Namespace) -> ModelFile:
+    if file.blocks or not is_private(file.name):
+        return file
+    return replace(file, blocks=namespace.version(file.name, file.version).blocks)
+
+
 def checked_files(command: Deploy, namespace: Namespace) -> tuple[ModelFile, ...]:
     """For the version's record."""
     if not 1 <= len(command.files) <= MODEL_FILES_MAX:
         raise InvalidArgument(f"a model has 1 to {MODEL_FILES_MAX} files, {command.model} has {len(command.files)}")
     if len({file.path for file in command.files}) != len(command.files):
         raise InvalidArgument(f"two files of model {command.model} have the same path")
-    files = tuple(with_blocks(file, namespace) for file in command.files)
+    files = tuple(_with_blocks(file, namespace) for file in command.files)
     for file in files:
         stored = namespace.version(file.name, file.version)
         if stored.blocks != file.blocks or stored.size != file.size:
