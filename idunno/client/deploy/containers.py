@@ -58,7 +58,7 @@ def _checked_plan(path: str | Path, request: DeployRequest, expected: Iterable[P
     if request.api:
         raise InvalidArgument("a container takes no `--api`: omit that")
     if request.choices.task and options.route:
-        raise InvalidArgument("--route and --task both say what a container does with rows: give only one")
+        raise InvalidArgument("`--route` and `--task` both say what a container does with rows: give only one")
     engine_of(request.choices)  # it is checked before the build
     options.check("", Choices())
     options = replace(options, choices=request.choices)

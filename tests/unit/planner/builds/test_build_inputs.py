@@ -170,5 +170,5 @@ def test_a_stray_word_is_wrong_usage(line):
 )
 def test_a_trial_tells_inputs_from_arguments(line, inputs, arguments):
     with try_.make_context("try", line.split()) as context:
-        parts = _split_words(context.params["data"], context.params["path"], context.params)
+        parts = _split_words(context.params["data"], context.params["path"], context.params, "")
     assert list(map(" ".join, parts)) == [inputs, arguments]
