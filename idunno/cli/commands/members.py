@@ -89,6 +89,7 @@ def _show_gpus(members: Sequence[Member]) -> None:
     cells = [
         [
             member.name,
+            number,
             gpu.name,
             gpu.id,
             render.size(gpu.memory_bytes),
@@ -98,11 +99,13 @@ def _show_gpus(members: Sequence[Member]) -> None:
         ]
         for member in members
         # A connected node before 0.7.0 reports only `devices`.
-        for gpu in member.gpus or [GpuInfo(one.id, one.name, one.memory_bytes) for one in member.devices]
+        for number, gpu in enumerate(
+            member.gpus or [GpuInfo(one.id, one.name, one.memory_bytes) for one in member.devices]
+        )
     ]
     if cells:
         click.echo()
-        render.table(["node", "gpu", "id", "memory", "used", "busy", "holders"], cells, spare=("id",))
+        render.table(["node", "gpu", "name", "id", "memory", "used", "busy", "holders"], cells, spare=("id",))
 
 
 def _holders(gpu: GpuInfo) -> list[str]:

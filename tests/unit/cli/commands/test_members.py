@@ -45,10 +45,10 @@ def test_members_lists_each_gpu_with_its_holders_and_use(idunno: Terminal, monke
 
     monkeypatch.setattr(Cluster, "members", listed)
     assert [" ".join(line.split()) for line in idunno.ok("members").out.splitlines()[-4:]] == [
-        "node gpu id memory used busy holders",
-        "n1 A10 cuda:a 24.0 GB 22.0 GB 93 % qwen version 2",
-        "n1 A10 cuda:b 24.0 GB 0 B 0 % tei version 1 (8.0 GB), resnet (loaded)",
-        "n2 T4 cuda:c 24.0 GB unknown unknown -",
+        "node gpu name id memory used busy holders",
+        "n1 0 A10 cuda:a 24.0 GB 22.0 GB 93 % qwen version 2",
+        "n1 1 A10 cuda:b 24.0 GB 0 B 0 % tei version 1 (8.0 GB), resnet (loaded)",
+        "n2 0 T4 cuda:c 24.0 GB unknown unknown -",
     ]
 
 

@@ -35,7 +35,10 @@ def reports(asked: list[NodeId], reading: Reading) -> GpuReports:
         return Use({"cuda:n1": reading}, {"cuda:n1": ["resnet"]})
 
     machine = SimpleNamespace(
-        roster=SimpleNamespace(resources=lambda node: Resources(devices=tuple(DEVICES.get(node, ())))),
+        roster=SimpleNamespace(
+            nodes=lambda: [SimpleNamespace(node=node) for node in DEVICES],
+            resources=lambda node: Resources(devices=tuple(DEVICES.get(node, ()))),
+        ),
         registry=SimpleNamespace(all_replicas=lambda: REPLICAS),
     )
     peers = SimpleNamespace(to=lambda node: SimpleNamespace(call=lambda *request, timeout_s: call(node)))

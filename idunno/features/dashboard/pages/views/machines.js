@@ -24,15 +24,15 @@ const holdersOf = g => [
   ...g.loaded.map(name => html`${ModelLink(name)} (loaded)`),
 ]
 
-const GpuRow = part(() => ({ node, g }) => {
+const GpuRow = part(() => ({ node, number, g }) => {
   const holders = holdersOf(g), used = g.used_bytes === null ? '–' : g.used_bytes ? bytes(g.used_bytes) : '0'
-  return html`<tr><th scope="row">${node}</th><td class="extra" title=${g.id}>${g.name}</td>
+  return html`<tr><th scope="row">${node}</th><td class="extra" title=${g.id}>${number}: ${g.name}</td>
     <td class="holders">${holders.map((holder, i) => html`${i > 0 && ', '}${holder}`)}${!holders.length && 'none'}</td>
     <td class="n">${used} of ${bytes(g.memory_bytes)}</td>${Meter(g.utilization, 'busy')}</tr>`
 })
 
 function Gpus(members) {
-  const rows = members.flatMap(m => m.gpus.map(g => ({ node: m.name, g })))
+  const rows = members.flatMap(m => m.gpus.map((g, number) => ({ node: m.name, number, g })))
   return rows.length > 0 && html`<section class="wrap gpus"><h2>${many(rows.length, 'GPU')}</h2>
     <table><thead><tr><th scope="col">Machine</th><th scope="col" class="extra">GPU</th><th scope="col">Holders</th><th scope="col" class="n">Memory used</th><th scope="col" class="load">Busy</th></tr></thead>
       <tbody>${list(rows, row => `${row.node} ${row.g.id}`, GpuRow)}</tbody></table></section>`
