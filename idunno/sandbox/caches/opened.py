@@ -4,6 +4,8 @@
 #         holder of a lock empties or removes a cache.
 # Rule 2: other containers may change the files at any time, so no link in them is followed.
 # Rule 3: the growth of a full cache is charged to a container only as far as it has written itself.
+#         The kernel forgets the writes of some processes that have ended, so much growth is charged
+#         to all.
 from __future__ import annotations
 
 import fcntl
@@ -20,6 +22,8 @@ from idunno.sandbox.volumes.owners import Owner
 
 ENTRY_BYTES: Final = 4 * 1024
 """Charged for each file besides its content, so that the limit also bounds their number."""
+GROWTH_BYTES_MAX: Final = 2 * 1024**3
+"""More than a download adds before it is ended."""
 RELEASE_S: Final = 5.0
 """For the end of the container that has filled a cache."""
 POLL_S: Final = 0.1
@@ -31,7 +35,7 @@ class OpenCaches:
 
     def __init__(self, plan: CachePlan, root_id: int) -> None:
         self.plan, self._root_id = plan, root_id
-        self.size_bytes = self.excess_bytes = self._written_bytes = 0
+        self.size_bytes = self.excess_bytes = self._growth_bytes = self._written_bytes = 0
         self.locks: dict[str, int] = {}
         os.makedirs(plan.folder, 0o700, exist_ok=True)
         for name in plan.paths:
@@ -65,8 +69,11 @@ class OpenCaches:
         before, self.size_bytes = self.size_bytes, self._size_bytes()
         if self.size_bytes > self.plan.limit_bytes or self._free_bytes() < self.plan.reserve_bytes:
             self.excess_bytes += max(0, min(self.size_bytes - before, written_bytes - self._written_bytes))
+            self._growth_bytes += self.size_bytes - before
+            if self._growth_bytes > GROWTH_BYTES_MAX:
+                self.excess_bytes = self._growth_bytes
         else:
-            self.excess_bytes = 0
+            self.excess_bytes = self._growth_bytes = 0
         self._written_bytes = written_bytes
 
     def _is_overfull(self) -> bool:

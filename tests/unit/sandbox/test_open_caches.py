@@ -61,3 +61,14 @@ def test_a_cache_below_its_limit_stays_and_links_count_as_links(start, tmp_path)
     second, _, warnings = start()
     assert (first.excess_bytes, warnings, sorted(os.listdir(folder))) == (0, [], ["link", "weights"])
     end(second)
+
+
+def test_much_growth_is_charged_also_if_no_writer_is_known(start, monkeypatch):
+    monkeypatch.setattr(opened, "GROWTH_BYTES_MAX", 3 * LIMIT)
+    (caches, folder, _), charged = start(), []
+    for name in "ab":
+        (folder / name).write_bytes(os.urandom(2 * LIMIT))
+        caches.measure(0)
+        charged.append(caches.excess_bytes > 4 * LIMIT)
+    end(caches)
+    assert charged == [False, True]
