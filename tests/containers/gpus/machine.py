@@ -18,8 +18,9 @@ From a shell, as root. The command gets its own network and mounts, and keeps it
 
 There, a node with `gpus = "cuda"` finds the two cards, and /run/mock-app is a project to deploy.
 
-The app responds at SCORE with its `version` and the numbers of its `cards`. Its variables: LOAD_S
-delays its start, BROKEN ends it after that, and with ON_CPU it opens no card.
+The app responds at SCORE with its `version` and the numbers of its `cards`, and runs what is posted
+to SHELL. Its variables: LOAD_S delays its start, BROKEN ends it after that, and with ON_CPU it
+opens no card.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ import yaml
 from tests.containers.drill.machines import CLUSTER, PYTHON, Machine, plain_machine
 from tests.containers.engine import BUSYBOX, Engine, busybox_image, write_files
 
-SCORE = "/cgi-bin/score"
+SCORE, SHELL = "/cgi-bin/score", "/cgi-bin/shell"
 CDI_FILE = "/run/cdi/nvidia.yaml"
 REFUSALS = "/run/mock-driver/refusals"
 SOCKET = "/run/nvidia-persistenced/socket"
@@ -72,6 +73,15 @@ mount -t tmpfs none dev/shm
 mount --move dev /dev
 ip link set lo up
 """
+_POST = """
+import sys, urllib.error, urllib.request
+request = urllib.request.Request(sys.argv[1], sys.stdin.buffer.read(), {"Content-Type": "application/json"})
+try:
+    response = urllib.request.urlopen(request, timeout=280)
+except urllib.error.HTTPError as error:
+    response = error
+sys.stdout.buffer.write(response.read())
+"""
 _START = """#!/bin/sh
 sleep "${LOAD_S:-0}"
 [ -z "$BROKEN" ] || { echo "the weights do not fit"; exit 1; }
@@ -81,6 +91,10 @@ _SCORE = r"""#!/bin/sh
 head -c "${CONTENT_LENGTH:-0}" >/dev/null
 body="{\"version\": $(cat /version), \"cards\": [$CARDS]}"
 printf 'Content-Type: application/json\r\nContent-Length: %s\r\n\r\n%s' ${#body} "$body"
+"""
+_SHELL = r"""#!/bin/sh
+printf 'Content-Type: text/plain\r\n\r\n'
+sh -c "$(head -c "$CONTENT_LENGTH")" 2>&1
 """
 _DOCKERFILE = f"""FROM {BUSYBOX}
 COPY root /
@@ -121,6 +135,20 @@ def start_nodes(machine: Machine, count: int, *, cards_each: int) -> None:
         own = range(node * cards_each, (node + 1) * cards_each)
         machine.as_user(PYTHON, "-c", change, f"{CLUSTER}/n{node + 1}", ",".join(map(card_id, own)))
     machine.idunno("up")
+
+
+def printed_by(machine: Machine, *words: object) -> str:
+    """Both outputs of `idunno WORDS`, which may fail."""
+    return machine.as_user("sh", "-c", '"$@" 2>&1 || true', "sh", PYTHON, "-m", "idunno", *words)
+
+
+def call(machine: Machine, name: str, path: str, body: str = "") -> str:
+    """The body of an app's response, through n1."""
+    return post(machine, f"/web/{name}{path}", body)
+
+
+def post(machine: Machine, path: str, body: str) -> str:
+    return machine.sudo(PYTHON, "-I", "-c", _POST, f"http://127.0.0.1:{FIRST_HTTP_PORT}{path}", given=body)
 
 
 def refusals(machine: Machine) -> list[str]:
@@ -220,7 +248,8 @@ def _app_files(version: int) -> dict[str, str | bytes]:
         subprocess.run(["cc", "-o", program, _HERE / "with_cards.c", "-ldl"], check=True)
         libraries = re.findall(r"/\S+", subprocess.check_output(["ldd", program], text=True))
         files = {"/bin/with-cards": program.read_bytes(), **{path: Path(path).read_bytes() for path in libraries}}
-    texts = {"/start": _START, f"/mock_app{SCORE}": _SCORE, "/version": str(version), "/etc/ld.so.conf": ""}
+    texts = {"/start": _START, "/version": str(version), "/etc/ld.so.conf": ""}
+    texts |= {f"/mock_app{SCORE}": _SCORE, f"/mock_app{SHELL}": _SHELL}
     return {f"root{path}": content for path, content in {**files, **texts}.items()}
 
 

@@ -1,0 +1,116 @@
+"""What a container gets of a machine's cards, through `deploy --device gpu`."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+
+from idunno.sandbox.cards.hold import FOLDER
+from tests.cluster.harness import until
+from tests.containers.drill.machines import CLUSTER, FILES, Machine
+from tests.containers.engine import CACHE, Engine, program
+from tests.containers.gpus.machine import (
+    CDI_FILE,
+    LIBRARIES,
+    SCORE,
+    SHELL,
+    SOCKET,
+    VERSION,
+    call,
+    card_id,
+    gpu_machine,
+    printed_by,
+    refusals,
+    save_app,
+    start_nodes,
+)
+
+UNOPENED = "no process of the container has opened its GPU"
+PODMAN_5 = "podman=5"
+
+
+@pytest.fixture(
+    scope="module", params=[pytest.param("user", marks=pytest.mark.core), "root", "user-podman5", "root-podman5"]
+)
+def machine(request, engine, tmp_path_factory) -> Iterator[Machine]:
+    with gpu_machine(tmp_path_factory.mktemp("gpus"), cards=3) as machine:
+        if request.param.startswith("root"):
+            machine.as_user = machine.sudo
+        if request.param.endswith("podman5"):
+            install_podman_5(machine, engine)
+        start_nodes(machine, 1, cards_each=3)
+        save_app(engine, 1, machine.files / "app.tar")
+        yield machine
+        assert refusals(machine) == []
+
+
+def install_podman_5(machine: Machine, engine: Engine) -> None:
+    """conda-forge's, with its runc, in front of the machine's."""
+    prefix = CACHE.with_name("podman-5")
+    if not (prefix / "bin/podman").exists():
+        create = ("create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix", prefix)
+        engine.run(program("micromamba"), *create, PODMAN_5)
+    engine.run("cp", "-a", prefix, machine.files)
+    machine.sudo("ln", "-s", *(f"{FILES}/podman-5/bin/{name}" for name in ("podman", "runc")), "/usr/local/bin")
+    assert "version 5" in machine.as_user("podman", "--version")
+
+
+@contextmanager
+def deployed(machine: Machine, name: str, *options: object) -> Iterator[str]:
+    """Yields what `deploy` has printed."""
+    try:
+        yield printed_by(machine, "deploy", name, f"image:{FILES}/app.tar", "--device", "gpu", *options)
+    finally:
+        printed_by(machine, "undeploy", name, "--yes")
+
+
+def cards_of(machine: Machine, name: str) -> list[int]:
+    return json.loads(call(machine, name, SCORE)).get("cards", [])
+
+
+def test_each_container_has_the_driver_only_its_own_cards_and_its_network(machine):
+    machine.idunno("config", "two", "--link", "one:80", "--network", 5500)
+    with deployed(machine, "one") as printed, deployed(machine, "two", "--gpus", 2):
+        assert "is deployed" in printed
+        assert UNOPENED not in printed
+        one, two = cards_of(machine, "one"), cards_of(machine, "two")
+        assert (len(one), sorted(one + two)) == (1, [0, 1, 2])
+        assert call(machine, "one", SHELL, "ls /dev/nvidia[0-9] /dev/dri/*").count("/dev/nvidia") == 1
+        script = f"test -S {SOCKET} && test -L {LIBRARIES}/libcuda.so && echo $NVIDIA_VISIBLE_DEVICES"
+        assert call(machine, "one", SHELL, script).split() == ["void"]
+        assert json.loads(call(machine, "two", SHELL, f"wget -qO- http://one{SCORE}"))["cards"] == one
+
+
+def test_a_deploy_warns_of_an_app_that_opens_no_card(machine):
+    with deployed(machine, "cpu", "--env", "ON_CPU=1") as printed:
+        assert f"warning: {UNOPENED}" in printed
+
+
+def test_a_deploy_names_a_stale_cdi_file_and_its_fix(machine):
+    file = machine.path(CDI_FILE)
+    current = file.read_text()
+    file.write_text(current.replace(VERSION, "998.0.0"))
+    try:
+        with deployed(machine, "stale") as printed:
+            assert "libcuda.so.998.0.0 does not exist: run `sudo nvidia-ctk cdi generate" in printed
+    finally:
+        file.write_text(current)
+
+
+def test_the_container_of_a_killed_node_holds_its_card_until_it_has_ended(machine):
+    with deployed(machine, "slow"):
+        (card,) = cards_of(machine, "slow")
+        processes = machine.processes()
+        # The enclosure ends with this process's input, so keeping that open stands for a slow exit.
+        (reader,) = (one for one in processes if one.command == "cat " and one.parent != 1)
+        with machine.path(f"/proc/{reader.pid}/fd/0").open("wb"):
+            machine.kill(next(one for one in processes if "idunno.node" in one.command))
+            until(lambda: not any("supervisor" in one.command for one in machine.processes()), "the runner's end")
+            machine.idunno("up")
+            lock = f"{CLUSTER}/n1/{FOLDER}/{card_id(card)}"
+            assert machine.sudo("sh", "-c", f"flock -n {lock} true || echo held").split() == ["held"]
+            assert sum("httpd" in one.command for one in machine.processes()) == 1
+        until(lambda: cards_of(machine, "slow") == [card], "its restart", timeout_s=120)
