@@ -116,7 +116,7 @@ from idunno.jobs.datasets.spec import (
     DatasetSpec as DatasetSpec,
     FailedFile as FailedFile,
 )
-from idunno.models.hosted.cards import CardHolder as CardHolder
+from idunno.models.hosted.devices import CardHolder as CardHolder
 from idunno.models.hosted.devices import Device as Device, DeviceUse as DeviceUse
 from idunno.models.signature import (
     Column as Column,

@@ -10,8 +10,7 @@ import msgspec
 from idunno.base.ids import NodeId
 from idunno.base.structs import AsDataclass
 from idunno.jobs.stream import StreamInfo
-from idunno.models.hosted.cards import CardHolder
-from idunno.models.hosted.devices import Device
+from idunno.models.hosted.devices import CardHolder, Device
 from idunno.wire.calls import Empty, Method, Role
 from idunno.wire.http_keys import REQUESTS_PER_S as REQUESTS_PER_S
 

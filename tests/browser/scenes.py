@@ -13,7 +13,7 @@ from idunno.features.dashboard.core.model_page import ModelPage, ProcessRow, Rou
 from idunno.features.dashboard.core.traffic import FINE_STEP_S, FINE_STEPS, STEP_S, STEPS, Charts
 from idunno.features.domain.api import HostInfo
 from idunno.jobs.datasets.spec import DatasetNote, FailedFile
-from idunno.models.hosted.cards import CardHolder
+from idunno.models.hosted.devices import CardHolder
 
 MARKUP = "<img src=x onerror=alert(1)>"
 GB = 1 << 30

@@ -18,9 +18,8 @@ from idunno.coordinator.state_machine.schema.records import (
     has_one_process,
 )
 from idunno.coordinator.state_machine.state.roster import Roster
-from idunno.models.hosted.cards import RESERVATIONS_SINCE
 from idunno.models.hosted.containers import CONTAINERS_SINCE
-from idunno.models.hosted.devices import CUDA, estimate_gpu_memory
+from idunno.models.hosted.devices import CUDA, RESERVATIONS_SINCE, estimate_gpu_memory
 from idunno.models.hosted.needs import ANY_NODE, NEEDS_SINCE, Needs, Resources, StatedNeeds
 from idunno.wire.calls import Actor, Role
 

@@ -22,7 +22,7 @@ from idunno.coordinator.state_machine.schema.commands import NEW_VERSION, Reserv
 from idunno.coordinator.state_machine.schema.records import Replica
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.volume_changes import confine_to_holder
-from idunno.models.hosted.cards import WHOLE, CardHolder
+from idunno.models.hosted.devices import WHOLE, CardHolder
 
 Card: TypeAlias = tuple[NodeId, str]
 

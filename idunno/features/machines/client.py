@@ -9,9 +9,8 @@ from idunno.base.errors import Conflict, Incompatible, InvalidArgument, Permissi
 from idunno.client.connection.base import Base, Deadline
 from idunno.features.gpus.api import MODEL_DEVICES, AskDevices
 from idunno.models.findings import Gain, Refusal
-from idunno.models.hosted.cards import RESERVATIONS_SINCE
 from idunno.models.hosted.containers import CONTAINERS_SINCE, own_architecture
-from idunno.models.hosted.devices import why_not_on_gpu
+from idunno.models.hosted.devices import RESERVATIONS_SINCE, why_not_on_gpu
 from idunno.models.hosted.needs import CPU, GPU, NEEDS_SINCE, Needs, StatedNeeds
 from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.hosted.web import WEB

@@ -1,8 +1,8 @@
-"""What the processes of a cluster know about a GPU, and how much of its memory a model needs."""
+"""What the processes of a cluster know about a GPU, and what a model needs or reserves of it."""
 
 from __future__ import annotations
 
-from typing import Annotated, Final
+from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
@@ -12,6 +12,12 @@ KINDS: Final = ("onnx", "encoder")
 """The kinds of models that run on a GPU. The hub's image models are exported to ONNX."""
 MEMORY_BASE: Final = 512 * 2**20
 """For the driver's context and intermediate values."""
+RESERVATIONS_SINCE: Final = 10
+"""The state machine version that records reservations (decision 107)."""
+CARDS_MAX: Final = 64
+"""For one replica; the largest machines have 16."""
+WHOLE: Final = 1 << 60
+"""In place of the bytes of a whole card: more than any has, whatever size its node reports."""
 
 
 class Device(msgspec.Struct, frozen=True):
@@ -49,6 +55,32 @@ class DeviceUse(msgspec.Struct, frozen=True):
     memory_bytes: int = 0  # from the process: as measured, or 0; from its worker: what it counts as
     left_to_cpu: Annotated[str, msgspec.Meta(max_length=500)] = ""  # as in "6 Shape, 1 Cast"
     unchecked_lookups: int = 0  # in which an index outside its table causes no error
+
+
+class Slot(msgspec.Struct, frozen=True):
+    """One replica of a version on a worker, which runs exactly one container for it."""
+
+    number: int  # unique among the replicas of its deployment
+    cards: tuple[str, ...]  # as in Device.id
+    may_restart: bool = False  # it is its turn to stop, and start with new settings
+
+
+class Cards(NamedTuple):
+    """The GPUs of one container. This never leaves the node."""
+
+    gpus: tuple[Gpu, ...] = ()
+    is_shared: bool = False  # it has a share of each, so other containers may run on them
+
+
+NO_CARDS: Final = Cards()
+
+
+class CardHolder(msgspec.Struct, frozen=True):
+    """A version that has reserved a card, or a share of it."""
+
+    model: str
+    version: int
+    memory_bytes: int  # reserved
 
 
 def estimate_gpu_memory(file_bytes: int) -> int:

@@ -12,8 +12,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from idunno.base.errors import InvalidArgument
-from idunno.models.hosted.cards import CARDS_MAX
-from idunno.models.hosted.devices import CUDA, Device
+from idunno.models.hosted.devices import CARDS_MAX, CUDA, Device
 from idunno.models.hosted.sizes import exact_size, size_in
 
 NEEDS_SINCE: Final = 7

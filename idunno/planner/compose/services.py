@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from idunno.models.hosted.cards import CARDS_MAX
+from idunno.models.hosted.devices import CARDS_MAX
 from idunno.planner.compose.merging import Definition, Mount, items, long_form, mapping, path_in, scalar
 from idunno.planner.compose.values import EMPTY, Origin, Unreadable, Use, Value, lookup
 

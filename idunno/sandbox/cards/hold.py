@@ -16,7 +16,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
-from idunno.models.hosted.cards import Cards
+from idunno.models.hosted.devices import Cards
 
 log = logging.getLogger("idunno.worker")
 

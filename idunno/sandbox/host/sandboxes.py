@@ -23,8 +23,7 @@ from typing import TYPE_CHECKING, Final
 from idunno.base.tasks import in_thread
 from idunno.ipc.control import MODEL_NICE
 from idunno.ipc.spawn import HASH_SEED, INHERITED, VARIABLES
-from idunno.models.hosted.cards import NO_CARDS, Cards
-from idunno.models.hosted.devices import Gpu
+from idunno.models.hosted.devices import NO_CARDS, Cards, Gpu
 from idunno.models.hosted.volumes import SIZE_MAX
 from idunno.sandbox.caches.plan import CachePlan, Caches
 from idunno.sandbox.cards.hold import CardHold

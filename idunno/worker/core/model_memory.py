@@ -30,8 +30,7 @@ from typing import Final, NamedTuple, TypeAlias
 import msgspec
 
 from idunno.base.errors import ModelFailed, NoRoom, NotReady
-from idunno.models.hosted.cards import WHOLE
-from idunno.models.hosted.devices import DeviceUse, Gpu, estimate_gpu_memory
+from idunno.models.hosted.devices import WHOLE, DeviceUse, Gpu, estimate_gpu_memory
 from idunno.scheduler.core.placement.load_costs import MEMORY_BASE, estimate_memory, format_size, residency_ms
 
 NEED_STEP: Final = 1.1

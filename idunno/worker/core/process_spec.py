@@ -6,8 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from idunno.models.hosted.cards import NO_CARDS, Cards
-from idunno.models.hosted.devices import Gpu
+from idunno.models.hosted.devices import NO_CARDS, Cards, Gpu
 from idunno.models.hosted.links import Link
 from idunno.models.timeouts import NO_TIMEOUTS, TimeoutSettings
 from idunno.sandbox.caches.plan import Caches

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from idunno.base.errors import IdunnoError, NotReady
 from idunno.base.text import one_line
-from idunno.models.hosted.cards import NO_CARDS, Cards, Slot
+from idunno.models.hosted.devices import NO_CARDS, Cards, Slot
 from idunno.scheduler.core.common.messages import Assignment, ReplicaReport
 from idunno.scheduler.state.printed_lines import without_lines
 from idunno.worker.hosting.host import BACKOFF_FIRST_S, BACKOFF_MAX_S, ModelHost

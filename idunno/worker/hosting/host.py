@@ -27,8 +27,7 @@ from idunno.base.errors import Exhausted, IdunnoError, NotReady
 from idunno.base.tasks import for_each
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models.findings import findings_of
-from idunno.models.hosted.cards import NO_CARDS, Cards
-from idunno.models.hosted.devices import DeviceUse, why_not_on_gpu
+from idunno.models.hosted.devices import NO_CARDS, Cards, DeviceUse, why_not_on_gpu
 from idunno.models.kinds import kind
 from idunno.models.signature import Signature, with_timeouts
 from idunno.scheduler.core.common.messages import Assignment

@@ -16,8 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from idunno.base.errors import ModelFailed, NotReady
 from idunno.base.tasks import begin, end, is_set_within
 from idunno.models.findings import Finding
-from idunno.models.hosted.cards import Cards
-from idunno.models.hosted.devices import Gpu
+from idunno.models.hosted.devices import Cards, Gpu
 from idunno.models.hosted.stopping import STOP_TIMEOUT_MAX_S
 from idunno.scheduler.state.printed_lines import without_lines
 from idunno.worker.core.idle_models import IdleModels, Spare, is_quick

@@ -16,8 +16,7 @@ from msgspec.structs import replace
 from idunno.base.errors import ModelFailed
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.ipc.control import Load, Loaded
-from idunno.models.hosted.cards import NO_CARDS, Cards
-from idunno.models.hosted.devices import DeviceUse, Gpu
+from idunno.models.hosted.devices import NO_CARDS, Cards, DeviceUse, Gpu
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import kind
 from idunno.models.kinds.interface import Kind

@@ -5,8 +5,7 @@ import os
 
 import pytest
 
-from idunno.models.hosted.cards import Cards
-from idunno.models.hosted.devices import Device, Gpu
+from idunno.models.hosted.devices import Cards, Device, Gpu
 from idunno.sandbox.cards import hold
 from idunno.sandbox.cards.hold import CardHold
 

@@ -7,8 +7,7 @@ from typing import Final
 
 from idunno.features.doctor.api import Finding
 from idunno.features.gpus.core.steps import OF_CONTAINERS, OF_ONNX, ContainerTrial, Step
-from idunno.models.hosted.cards import CardHolder
-from idunno.models.hosted.devices import DeviceUse, Gpu
+from idunno.models.hosted.devices import CardHolder, DeviceUse, Gpu
 
 _GENERATE: Final = "`sudo nvidia-ctk cdi generate --output=/var/run/cdi/nvidia.yaml`"
 _SEND: Final = "if that does not help, send the report"

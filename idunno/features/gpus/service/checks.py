@@ -27,8 +27,7 @@ from idunno.features.gpus.core.settings import Discovered
 from idunno.features.gpus.core.steps import ContainerTrial, Step, step_in
 from idunno.features.gpus.service.containers import try_in_container, why_no_containers
 from idunno.ipc.control import Load
-from idunno.models.hosted.cards import CardHolder, Cards
-from idunno.models.hosted.devices import CUDA, Gpu
+from idunno.models.hosted.devices import CUDA, CardHolder, Cards, Gpu
 from idunno.node.system.context import NodeContext
 from idunno.sandbox.cards.hold import CardHold
 from idunno.sandbox.host.sandboxes import Sandboxes

@@ -12,7 +12,7 @@ from idunno.coordinator.api import GpuInfo, Member, active
 from idunno.coordinator.state_machine import reservations
 from idunno.features.gpus.core.readings import Reading
 from idunno.features.gpus.service.meter import WAIT_S, CardMeter
-from idunno.models.hosted.cards import CardHolder
+from idunno.models.hosted.devices import CardHolder
 from idunno.node.system.context import NodeContext
 from idunno.wire.calls import Call, Method, Role
 from idunno.worker.core.model_memory import ModelMemory

@@ -11,7 +11,7 @@ from idunno.coordinator.state_machine.schema.dataset_commands import CommitDatas
 from idunno.coordinator.state_machine.schema.records import Block, ModelFile
 from idunno.jobs.pipeline import Pipeline
 from idunno.models.hosted.access import NO_ACCESS, Access
-from idunno.models.hosted.cards import Slot
+from idunno.models.hosted.devices import Slot
 from idunno.models.hosted.needs import ANY_NODE, Needs
 from idunno.models.hosted.network import NetworkFor
 from idunno.wire.calls import Empty, Method, Role

@@ -28,7 +28,7 @@ from idunno.coordinator.state_machine.schema.records import (
     deployer_of,
     has_one_process,
 )
-from idunno.models.hosted.cards import Slot
+from idunno.models.hosted.devices import Slot
 from idunno.scheduler.core.common.messages import Assignment, Key
 
 ASSIGNMENTS_BYTES_MAX: Final = 512 * 1024

@@ -18,8 +18,7 @@ from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.machine_state import MachineState
 from idunno.coordinator.state_machine.reservations import holders, reserved, reserved_by_all
 from idunno.coordinator.state_machine.schema.records import Replica
-from idunno.models.hosted.cards import WHOLE, CardHolder
-from idunno.models.hosted.devices import Device
+from idunno.models.hosted.devices import WHOLE, CardHolder, Device
 from idunno.models.hosted.needs import Needs
 from idunno.scheduler.core.placement.load_costs import format_size
 

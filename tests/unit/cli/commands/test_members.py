@@ -11,8 +11,7 @@ from idunno.base.ids import NodeId
 from idunno.cli.commands import members
 from idunno.client.api import Cluster
 from idunno.coordinator.api import GoneNode, GpuInfo, Member
-from idunno.models.hosted.cards import CardHolder
-from idunno.models.hosted.devices import Device
+from idunno.models.hosted.devices import CardHolder, Device
 from idunno.scheduler.api.calls import ModelWorker
 from tests.support.fake_cluster import model
 from tests.unit.cli.support import Terminal

@@ -11,9 +11,8 @@ from idunno.coordinator.state_machine.schema.configs import SetConfig
 from idunno.coordinator.state_machine.schema.names import model_directory
 from idunno.coordinator.state_machine.schema.records import ModelFile, Replica
 from idunno.coordinator.state_machine.schema.team_commands import MODEL, Transfer
-from idunno.models.hosted.cards import CardHolder
 from idunno.models.hosted.config import ModelConfig
-from idunno.models.hosted.devices import Device
+from idunno.models.hosted.devices import CardHolder, Device
 from idunno.models.hosted.needs import Needs, Resources, StatedNeeds
 from idunno.wire.calls import Actor, Role
 from tests.support.samples.container_worlds import ADA, FOR_ALL, world_with

@@ -12,8 +12,7 @@ from idunno.coordinator.state_machine.schema.records import Replica
 from idunno.features.dashboard.service.metrics import of_gpus
 from idunno.features.gpus.core.readings import Reading
 from idunno.features.gpus.service.reports import GpuReports, Use
-from idunno.models.hosted.cards import CardHolder
-from idunno.models.hosted.devices import Device, Gpu
+from idunno.models.hosted.devices import CardHolder, Device, Gpu
 from idunno.models.hosted.needs import Resources
 from idunno.worker.core.model_memory import ModelMemory
 from tests.support.fake_cluster import node_context
