@@ -1,5 +1,6 @@
 """A container with a task, whose engine is a mock."""
 
+import itertools
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -87,8 +88,9 @@ def test_replicas_share_the_conversations_and_keep_each(client, gateway, project
         turns = [f"conversation {number}", "an answer", "more", "an answer", "more"]
         return frozenset(chat(gateway, "two", *turns[:count]).json()["id"] for count in (1, 3, 5))
 
-    until(lambda: len({*engines_of("a"), *engines_of("b"), *engines_of("c")}) == 2, "both replicas")
-    found = [engines_of(number) for number in range(12)]
+    numbers = itertools.count()
+    until(lambda: engines_of(next(numbers)) != engines_of(next(numbers)), "the link between the gateways")
+    found = [engines_of(next(numbers)) for _ in range(12)]
     assert (set(map(len, found)), len(set(found))) == ({1}, 2)
     client.undeploy("two")
 
@@ -99,7 +101,7 @@ def test_a_redeploy_and_an_export_keep_the_task(cluster, client, gateway, projec
     (project / "server.py").write_text(SERVER + "# changed\n")
     assert client.deploy("vectors", project).replay.rows
     file = tmp_path / "cluster.toml"
-    cluster.command("export", "--output", str(file), "--models", str(tmp_path / "models"))
+    cluster.command("export", str(file), "--models", str(tmp_path / "models"))
     assert "vectors" not in cluster.command("apply", str(file), "--dry-run")
     client.undeploy("vectors")
     cluster.command("apply", str(file), "--yes")
@@ -111,11 +113,12 @@ def test_a_redeploy_and_an_export_keep_the_task(cluster, client, gateway, projec
 
 def test_a_dataset_and_a_link_reach_the_engine(cluster, client, gateway, project, busybox, tmp_path):
     client.deploy("linked", project, container=True, task="chat", options={"batch_requests": 2})
-    prompts = ["after 16" if row == 15 else str(row) for row in range(40)]
-    (tmp_path / "in").mkdir()
-    pd.DataFrame({"prompt": prompts}).to_parquet(tmp_path / "in" / "prompts.parquet")
-    cluster.command("infer", "linked", f"{tmp_path}/in/", "--output", f"{tmp_path}/out/")
-    assert sorted(pd.read_parquet(tmp_path / "out")["text"]) == sorted(one.upper() for one in prompts)
+    prompts = [f"prompt {row}" for row in range(40)]
+    pd.DataFrame({"prompt": prompts}).to_parquet(tmp_path / "prompts.parquet")
+    cluster.command("put", str(tmp_path / "prompts.parquet"), "prompts/first.parquet")
+    cluster.command("infer", "linked", "sdfs:prompts/", "--output", "sdfs:answers/")
+    cluster.command("get", "answers/", str(tmp_path / "answers"))
+    assert sorted(pd.read_parquet(tmp_path / "answers")["text"]) == sorted(one.upper() for one in prompts)
 
     client.set_config("linking", links=["linked:80"])
     client.deploy("linking", write_files(tmp_path / "caller", CALLER), container=True)
