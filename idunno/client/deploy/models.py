@@ -252,6 +252,8 @@ class Models(Base):
         from idunno.features.stops.client import reporting_kills
 
         await warn_of_changed_files(self, model, log.warning)
+        if len((await self._call(GET_MODEL, GetModel(model))).replicas) == 1:
+            log.warning("warning: an outage of %s begins: its only replica stops, and loads again on its GPU", model)
         async with reporting_kills(self, model, log.warning):
             return (await self._call(RESTART, ByModel(model), self._deadline(RESTART_S))).nodes
 

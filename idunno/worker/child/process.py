@@ -217,12 +217,11 @@ class ChildRunner:
         self._is_web, self._has_state = runtime == WEB, runtime == WEB or self._sandbox.volume is not None
         self._cpu_use = CpuUse(self.pid, self._sandbox.container_usage, counts_waits=not self._is_web)
         self._call_s = request.timeouts.call_s or call_timeout_s(loaded.signature)
+        if (role.is_writable and not role.is_private) or self._sandbox.container is not None:
+            await own.count_changes_from_now()
         if role.is_private:
             self._lines.on_lines = None  # the rows of a replay or an example reach no log
-            return loaded
-        if role.is_writable or self._sandbox.container is not None:
-            await own.count_changes_from_now()
-        if not role.is_standby:
+        elif not role.is_standby:
             self._open_channel(loaded.signature)
         return loaded
 

@@ -164,7 +164,7 @@ class ModelHost:
         if self._is_replaying:
             return "trying the new version on recent rows"
         loading_ms = self._loader.now_ms() - self._load_began_ms if self.is_loading else 0
-        return load_progress(loading_ms, self.restarts.settings.timeouts.load_s) or self._code.progress(*self.key)
+        return load_progress(loading_ms, self.restarts.settings.timeouts) or self._code.progress(*self.key)
 
     @asynccontextmanager
     async def awake(self) -> AsyncIterator[None]:

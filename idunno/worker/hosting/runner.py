@@ -109,7 +109,7 @@ class Runner(Protocol):
         ...
 
     def activate(self, signature: Signature | None) -> None:
-        """Let a process that was loaded as a standby serve, as any other."""
+        """Let a process that was loaded as a standby or for a replay serve, as any other."""
         ...
 
     async def settle(self, signature: Signature, *, timeout_s: float) -> Loaded:

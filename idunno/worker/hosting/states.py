@@ -3,7 +3,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from idunno.models.timeouts import LOAD_S
+from idunno.models.timeouts import LOAD_S, TimeoutSettings
 from idunno.worker.core.model_memory import Key
 from idunno.worker.hosting.loads import ModelLoader
 from idunno.worker.storage.model_files import ModelFiles
@@ -33,11 +33,13 @@ def next_state(state: str, event: str, key: Key) -> str:
     return TRANSITIONS[state][event]
 
 
-def load_progress(loading_ms: int, timeout_s: float) -> str:
-    """For a client that waits for a deploy; "" at first. `timeout_s`: 0 unless it is set."""
+def load_progress(loading_ms: int, timeouts: TimeoutSettings) -> str:
+    """For a client that waits for a deploy; "" at first."""
     if loading_ms < SLOW_LOAD_MS:
         return ""
-    limit = f"{timeout_s:g} s" if timeout_s else f"{LOAD_S:g} s, or its own load timeout"
+    limit = f"{timeouts.default_load_s or LOAD_S:g} s, or its own load timeout"
+    if timeouts.load_s:
+        limit = f"{timeouts.load_s:g} s"
     after = f" after {loading_ms // PROGRESS_MS * PROGRESS_MS // 1000} s" if loading_ms >= PROGRESS_MS else ""
     return f"still loading the model{after}: that may take {limit}"
 

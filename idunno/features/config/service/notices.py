@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -15,12 +16,25 @@ from idunno.coordinator.state_machine.schema.records import ModelRecord, deploye
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.features.config.api import ConfigChanged
 from idunno.models.hosted.companions import folder_advice, has_companions
-from idunno.models.hosted.config import ModelConfig, entries, without
+from idunno.models.hosted.config import NO_CONFIG, ModelConfig, entries, without
 from idunno.models.hosted.link_advice import unused_links
 from idunno.models.hosted.links import links_in
 from idunno.models.hosted.variables import READ_AT_START
 from idunno.models.hosted.web import WEB
 from idunno.scheduler.state.unconfined import runs_code
+
+_WITHOUT_RESTART: Final = (
+    "workers",
+    "min_workers",
+    "max_workers",
+    "hosts",
+    "public",
+    "keep_logs",
+    "volume_size",
+    "stop_timeout",
+    "allow_images",
+)
+"""The settings that running processes follow."""
 
 
 def notices(machine: MachineState, command: SetConfig, before: ModelConfig, user: str) -> ConfigChanged:
@@ -48,6 +62,8 @@ def notices(machine: MachineState, command: SetConfig, before: ModelConfig, user
                 "to check its batching: deploy it again if it writes anything"
             )
         warnings += _unset_paths(serving, before, machine.configs.of(model))
+        if _restarts_only_replica(machine, serving, before):
+            warnings.append(f"an outage of {model} begins: its only replica stops, and loads again on its GPU")
         notes += _replicas(serving, before, machine.configs.of(model))
     elif machine.configs.of(model):
         notes.append(f"{model} has no version yet: its first deploy gets these settings")
@@ -128,6 +144,14 @@ def _unset_paths(serving: ModelRecord, before: ModelConfig, config: ModelConfig)
             f"what the app writes to {some_of(unset)} no longer lasts; the volume keeps the present files "
             f"until `idunno volume delete {serving.model}`"
         )
+
+
+def _restarts_only_replica(machine: MachineState, serving: ModelRecord, before: ModelConfig) -> bool:
+    def for_processes(config: ModelConfig) -> ModelConfig:
+        return replace(config, **{field: getattr(NO_CONFIG, field) for field in _WITHOUT_RESTART})
+
+    is_changed = for_processes(machine.configs.of(serving.model)) != for_processes(before)
+    return is_changed and serving.needs.gpus > 0 and len(machine.registry.replicas(serving.model)) == 1
 
 
 def _replicas(serving: ModelRecord, before: ModelConfig, config: ModelConfig) -> Iterator[str]:
