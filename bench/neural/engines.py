@@ -1,6 +1,6 @@
 """llama-server in a container with a task, beside the same image under `podman run`.
 
-    python -m bench neural engines [streams] [job] [first] [--rounds N] [--prompts N]
+    python -m bench neural engines [streams] [job] [first] [--rounds N] [--prompts N] [--threads N]
 
 streams   generated tokens a second, while eight clients keep the engine's eight slots busy
 job       the same for a job of prompts, from its submission to its results; the bare engine gets
@@ -36,9 +36,7 @@ from tests.containers.engine import Engine, busybox_image
 from tests.containers.engines.images import llama_server_image
 
 NAME, SLOTS = "llm", 8
-ARGUMENTS = (
-    f"--parallel {SLOTS} --ctx-size {512 * SLOTS} --cache-ram 0 --threads {len(os.sched_getaffinity(0))}".split()
-)
+ARGUMENTS = f"--parallel {SLOTS} --ctx-size {512 * SLOTS} --cache-ram 0".split()
 STREAMS = [24 + 7 * number % 25 for number in range(3 * SLOTS)]
 """The tokens of each stream. They differ, so that requests do not end together."""
 FIRST_TOKENS = 60
@@ -129,11 +127,11 @@ def compare_first_tokens(bare: str, ours: str, node: int) -> None:
     )
 
 
-def run_bare(engine: Engine, image: Path, stack: ExitStack) -> str:
+def run_bare(engine: Engine, image: Path, arguments: list[str], stack: ExitStack) -> str:
     """The address of the engine, once it has loaded."""
     port = free_ports(1)
     engine.podman("load", "--quiet", "--input", image)
-    command = ["podman", "run", "--rm", "--pull", "never", "localhost/llama-server", *ARGUMENTS, "--port", str(port)]
+    command = ["podman", "run", "--rm", "--pull", "never", "localhost/llama-server", *arguments, "--port", str(port)]
     process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
     stack.callback(process.terminate)
 
@@ -151,7 +149,9 @@ def main() -> None:
     parser.add_argument("parts", nargs="*", default=PARTS)
     parser.add_argument("--rounds", type=int, default=2, help="of the job; the streams get three times as many")
     parser.add_argument("--prompts", type=int, default=320, help="a task has 256")
+    parser.add_argument("--threads", type=int, default=len(os.sched_getaffinity(0)), help="of each engine")
     given = parser.parse_args()
+    arguments = [*ARGUMENTS, "--threads", str(given.threads)]
     with ExitStack() as stack:
         busybox_image()  # it creates the store that this one reads
         engine = Engine(Path(tempfile.mkdtemp(prefix="idunno-engine-")))
@@ -159,8 +159,8 @@ def main() -> None:
         os.environ.update(engine.variables)
         image, cluster = llama_server_image(engine), stack.enter_context(Cluster(1))
         client = stack.enter_context(idunno.connect(str(cluster.directory)))
-        client.deploy(NAME, f"image:{image}", task="chat", arguments=ARGUMENTS)
-        bare, ours, node = run_bare(engine, image, stack), cluster.members()[0]["http"], cluster.pid("n1")
+        client.deploy(NAME, f"image:{image}", task="chat", arguments=arguments)
+        bare, ours, node = run_bare(engine, image, arguments, stack), cluster.members()[0]["http"], cluster.pid("n1")
         streams(bare), streams(ours)  # each slot caches the system prompt
         if "first" in given.parts:
             compare_first_tokens(bare, ours, node)

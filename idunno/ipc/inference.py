@@ -121,6 +121,10 @@ class WebEvent(msgspec.Struct, frozen=True, gc=False, array_like=True):
     is_last: bool = False
 
 
+class Hurry(msgspec.Struct, frozen=True, tag="hurry"):
+    """Tells an engine's process that a new call waits behind its poll. It gets no response."""
+
+
 class TunnelFrame(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, tag="tunnel"):
     """A message of a tunnel (tunnels.py), in either direction. It gets no response."""
 
@@ -204,8 +208,8 @@ BatchRequest: TypeAlias = RowsRequest | BodyRequest | StreamRequest | WebStep | 
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _REQUESTS: Final[msgspec.msgpack.Decoder[BatchRequest]] = msgspec.msgpack.Decoder(BatchRequest)
-_TO_WEB_APP: Final[msgspec.msgpack.Decoder[BatchRequest | TunnelFrame]] = msgspec.msgpack.Decoder(
-    BatchRequest | TunnelFrame
+_TO_WEB_APP: Final[msgspec.msgpack.Decoder[BatchRequest | TunnelFrame | Hurry]] = msgspec.msgpack.Decoder(
+    BatchRequest | TunnelFrame | Hurry
 )
 _RESPONSES: Final = msgspec.msgpack.Decoder(BatchResponse)
 encode = _ENCODER.encode

@@ -63,6 +63,8 @@ class CallServer(Calls):
         except IdunnoError as error:
             refusal = Refusal(0, error.code, one_line(str(error), characters_max=1000))
             return BatchResponse(request.id, [0], time.monotonic() - began_s, [refusal]), ()
+        finally:
+            self._hurried.clear()
 
     def _serve(self, request: StreamRequest, data: memoryview, began_s: float) -> Response:
         """Raises IdunnoError."""
@@ -133,7 +135,7 @@ class CallServer(Calls):
         began_s, cpu_s = time.monotonic(), time.process_time()
         quiet_s = began_s - self._opened_s  # requests come in bursts, and would wait behind this poll
         if calls and all(call.is_between_events for call in calls):
-            time.sleep(min(GATHER_S, quiet_s))
+            self._hurried.wait(min(GATHER_S, quiet_s))
         self.advance(calls, 0.0 if request.step in OPENING else min(SLICE_S, quiet_s))
         busy_s = min(time.monotonic() - began_s, time.process_time() - cpu_s)  # waiting for a server is no load
         ended = [call.stepped_s - call.opened_s for call in calls if call.ending is not None]

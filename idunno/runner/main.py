@@ -517,7 +517,9 @@ def _serve_web(work: ServeLoop, runner: ModelRunner, packets: Packets, activity:
     gc.set_threshold(*WEB_GC_THRESHOLDS)
     server = WebServer(app, packets, activity, runner.model().context(observer=runner.observer), runner.streaks)
     runner.close_requests = server.close
-    work.open(RequestHandler(server, runner.model, activity, runner.observer, runner.streaks))
+    handler = RequestHandler(server, runner.model, activity, runner.observer, runner.streaks)
+    server.on_hurry = handler.hurry
+    work.open(handler)
 
     def is_busy() -> bool:
         return runner.is_working or activity.has_batch or server.has_requests

@@ -83,6 +83,7 @@ class RequestHandler:
         self._calls = CompatCallServer(model, self._run_batch, lambda: activity.begin(time.monotonic()))
         self._watch = BatchWatch(streaks or Streaks(lambda symptom: None), BatchRunner(model, activity.begin).run)
         self._calls.on_ending = self._watch.saw_call
+        self.hurry = self._calls.hurry
 
     def fileno(self) -> int:
         return self._packets.fileno()

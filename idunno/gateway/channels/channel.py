@@ -59,6 +59,7 @@ from idunno.ipc.inference import (
     BatchResponse,
     BodyRequest,
     Cost,
+    Hurry,
     Offer,
     Output,
     RowsRequest,
@@ -343,6 +344,10 @@ class LocalChannel(Channel):
             if self.in_flight:
                 self._fail(ModelFailed(f"the process of model {self.key[0]} broke the protocol"))
         return packet is not None
+
+    def hurry(self) -> None:
+        """End the wait of the poll in flight. Only a web app's process reads beside a batch."""
+        self.web.outbox.put(encode(Hurry()), [])
 
     def send_web(self, step: InferenceRequest) -> None:
         try:

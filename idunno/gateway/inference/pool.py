@@ -245,6 +245,8 @@ class ReplicaPool:
             return costs[channel]
         self.batches += 1
         channel.steps.append(step)
+        if channel.in_flight and self.queue.signature is not None and self.queue.signature.is_engine:
+            channel.hurry()
         self.send_step(channel, now)
         return None
 

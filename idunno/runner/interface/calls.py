@@ -58,6 +58,7 @@ class Calls:
         self._job_stepped_s = 0.0  # a job's calls queue behind each other, so all count as heard with any
         self._open: dict[int, OpenCall] = {}
         self._woken, self._on_step = threading.Event(), on_step
+        self._hurried = threading.Event()
 
     def __len__(self) -> int:
         return len(self._open)
@@ -120,11 +121,17 @@ class Calls:
             elif (
                 len(running) < len(calls)
                 or any(one.events for one in calls)
+                or self._hurried.is_set()
                 or self._has_other_work(now_s)
                 or not self._woken.wait(began_s + wait_s - now_s)
             ):
                 return
             now_s = time.monotonic()
+
+    def hurry(self) -> None:
+        """End the waits of the present or the next request. Any thread may call it."""
+        self._hurried.set()
+        self._woken.set()
 
     def wait(self, timeout_s: float) -> None:
         """Return once a call was woken since the last `advance`. Any thread may call it."""

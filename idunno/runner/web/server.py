@@ -20,7 +20,7 @@ import sys
 import time
 import traceback
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -34,6 +34,7 @@ from idunno.ipc.activity import Activity
 from idunno.ipc.inference import (
     BatchResponse,
     CallLoad,
+    Hurry,
     Refusal,
     TunnelFrame,
     WebEvent,
@@ -94,6 +95,7 @@ class WebServer:
         self._has_batch, self._wake = os.pipe()
         self._is_ticking, self._hung = False, 0
         self._is_stopping = False
+        self.on_hurry: Callable[[], None] = lambda: None
         self._threads = AppThreads(str(app.folder), app.loop)
         self._gate = RequestGate(activity, self._running, self._threads)
         self._watch = WebWatch(streaks, app, context.signature)
@@ -153,6 +155,8 @@ class WebServer:
                     self._on_step(step, bytes(packet.data))
                 elif type(step) is TunnelFrame:
                     self._on_frame(step, bytes(packet.data))
+                elif type(step) is Hurry:
+                    self.on_hurry()
                 else:
                     self._batches.append(Packet(packet.head, memoryview(bytes(packet.data))))
                     os.write(self._wake, b".")

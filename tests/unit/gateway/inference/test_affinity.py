@@ -18,13 +18,13 @@ from idunno.gateway.inference.core.affinity import ASKED_MAX, REPORT_S, ProcessS
 from idunno.gateway.inference.core.calls import Calls
 from idunno.gateway.inference.core.request import Body, ModelRoute
 from idunno.ipc.calls import Opening, encode
-from idunno.ipc.inference import BatchResponse, CallLoad, Cost, Offer
+from idunno.ipc.inference import BatchResponse, CallLoad, Cost, Hurry, Offer, decode_for_web_app
 from idunno.ipc.prompts import BODY_BYTES_MAX, BRACKETS_MAX, TURNS_MAX, Prefixes, prefixes_of, turns_behind
 from idunno.models import options
 from idunno.models.openai import CHAT, SlotReport
 from idunno.models.signature import Signature
 from tests.support.gguf import conversation
-from tests.unit.gateway.fake_replicas import Process, Request, hang, world
+from tests.unit.gateway.fake_replicas import Process, Request, hang, next_of, world
 
 pytestmark = pytest.mark.real_time
 
@@ -155,6 +155,15 @@ async def test_a_conversation_returns_to_its_process_on_a_node_with_several(sign
             response = BatchResponse(batch.id, [1], 0.0, streamed=True, calls=CallLoad([], 0, 0), slots=slots)
             processes[topic].packets.send(encode(response), [b'[{"call": 1, "ending": {}}]\n'])
             await request.ended()
+
+
+async def test_a_new_call_ends_the_wait_of_an_engines_poll():
+    async with world() as w:
+        process = Process(w)
+        chat(w, "a", 1, signature=ENGINE)
+        await process.next_batch()
+        chat(w, "b", 1, signature=ENGINE)
+        assert decode_for_web_app((await next_of(process.packets)).head) == Hurry()
 
 
 async def test_an_offer_that_waits_for_a_stuck_process_moves_on(monkeypatch):
