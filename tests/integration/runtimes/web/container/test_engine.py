@@ -2,6 +2,7 @@
 
 import json
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import msgspec
@@ -15,7 +16,10 @@ from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.launch import Launch
 from idunno.models.kinds.repositories import Choices
 from idunno.models.kinds.upstream import engine_of
+from idunno.models.openai import CHAT
 from idunno.models.signature import rules_of
+from idunno.runner.interface.calls import Calls
+from idunno.runner.interface.model import handler_of
 from idunno.runner.jobs.ahead import Ahead
 from idunno.runner.jobs.tasks import Tasks
 from idunno.runner.jobs.time_slicer import TimeSlicer
@@ -93,6 +97,17 @@ def test_the_latest_turn_of_each_conversation_is_reported(engine):
         ask(model, messages=conversation(topic, number))
     latest = [list(prefixes_of({"messages": conversation(*turn)}).kept) for turn in [("b", 1), ("a", 2)]]
     assert (model.inner.slots().idle, model.inner.slots().busy) == (latest, 0)
+
+
+def test_a_hurried_process_waits_for_no_call(engine):
+    model, calls = engine(), Calls()
+    body = {"messages": [{"role": "user", "content": "endless"}]}
+    call = calls.open(1, handler_of(model, CHAT, model.context()), body)
+    with ThreadPoolExecutor() as threads:
+        waiting = threads.submit(calls.advance, [call], 60)
+        calls.hurry()
+        waiting.result(10)
+    calls.close(1)
 
 
 @pytest.fixture
