@@ -33,7 +33,10 @@ async def with_device(client: Base, request: DeployRequest) -> DeployRequest:
     """Tells the planner the device of the flags, and the one that the version would inherit."""
     inherits = not isinstance(request.path, Resolved) or request.path.inherits_needs
     serving = await serving_version(client, request.model) if inherits else None
-    inherited = ANY_NODE if serving is None or serving.has_failed_to_start else serving.needs
+    inherited = ANY_NODE
+    # As on the scheduler, a version that has never served passes nothing on.
+    if serving is not None and not serving.has_failed_to_start and serving.history.coming != serving.settings.version:
+        inherited = serving.needs
     return replace(request, project=replace(request.project, needs=request.needs, inherited=inherited))
 
 

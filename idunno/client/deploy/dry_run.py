@@ -225,6 +225,7 @@ def _of_files(request: DeployRequest, found: FoundModel) -> DeployPlan:
     flags = RecordedFlags(project.access, request.needs, request.counts)
     spec = run_spec(found.runtime, found.run_files, flags, project.config)
     machines.check_app_device(spec)
+    spec.needs.check_reservable()
     choice = replicas.choice_for(spec)
 
     files = {file.name: file.size for file in found.files}

@@ -18,7 +18,7 @@ from idunno.client.connection.base import Base, log
 from idunno.client.deploy.container_choice import choose_container, path_of
 from idunno.client.deploy.request import DeployRequest, Listener
 from idunno.features.machines import client as machines
-from idunno.models.findings import Finding, Kind, Offer, findings_of, offered_commands, offers_in
+from idunno.models.findings import Finding, Gain, Kind, Offer, findings_of, offered_commands, offers_in
 from idunno.models.hosted.access import Access
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.links import links_in
@@ -207,7 +207,8 @@ class Hint:
     def _gains(self, commands: Sequence[WholeCommand]) -> str:
         parts = list(dict.fromkeys(part for one in commands for part in self._additions(one)))
         if commands[0].gains:
-            *others, last = commands[0].gains
+            on_cpu = IS_TRIAL.get()  # a trial's container gets no GPU
+            *others, last = ("a trial on the CPU" if on_cpu and one == Gain.GPU else one for one in commands[0].gains)
             parts.insert(0, f"in a container, it gets {', '.join(others)}{' and ' if others else ''}{last}")
         sentence = "; ".join(parts)
         return sentence[0].upper() + sentence[1:]

@@ -72,6 +72,7 @@ def try_(
     import asyncio
 
     from idunno.client.temporary import trial_node
+    from idunno.planner.builds.places import implies_container
 
     data, typed = _split_words(data, path, options, task)
     arguments = arguments or typed  # a suggested command brings its own
@@ -87,7 +88,7 @@ def try_(
         nonlocal page
         for name in options["secrets"]:
             await cluster.set_secret(name, os.environ[name])
-        device = "cpu" if has_container else ""  # in spite of its model.toml
+        device = "cpu" if has_container or implies_container(path) else ""  # in spite of its model.toml
         info = await cluster.deploy(
             NAME,
             path,

@@ -13,17 +13,20 @@ from typing import Final
 
 from idunno.models.findings import Refusal
 from idunno.models.kinds.ignore_file import IGNORE
+from idunno.planner.builds.build_inputs import build_inputs
 from idunno.planner.builds.candidates import Candidate
 from idunno.planner.builds.own_build import OwnBuild, build_of, project_with
 from idunno.planner.instructions.documents import build_lines, is_prose
 from idunno.planner.packages.choosing import LISTS
 from idunno.planner.projects import apps
 from idunno.planner.projects.commands import recipes_in
-from idunno.planner.projects.folder import Folder
+from idunno.planner.projects.folder import Folder, joined
 from idunno.planner.projects.services import folder_for, on_its_image
 from idunno.planner.projects.survey import per_folder
 from idunno.planner.runs.options import ProjectOptions
-from idunno.planner.starts.hardware import Hardware
+from idunno.planner.starts.hardware import Hardware, has_only_cpu_torch
+from idunno.planner.starts.programs import installed_lists
+from idunno.planner.starts.recipes import Recipe, of_dockerfile
 
 SHOWN_MAX: Final = 8
 CANDIDATES_MAX: Final = 60
@@ -131,8 +134,17 @@ def gpu_warnings(build: OwnBuild, options: ProjectOptions) -> list[str]:
     if names and build.dockerfile not in names:
         return [f"{build.dockerfile} may not use its GPU: the project's build for one is {names[0]}"]
     if hardware == Hardware.UNSTATED:
-        return []
+        text = f"{build.dockerfile} seems to install PyTorch's CPU build, which uses no GPU"
+        return [text] if _installs_cpu_torch(build, options) else []
     return [f"this build of {build.dockerfile} seems not to be for NVIDIA's GPUs: see `--target` and `--build-arg`"]
+
+
+def _installs_cpu_torch(build: OwnBuild, options: ProjectOptions) -> bool:
+    folder, service = build.folder, build_inputs(build.service, options).applied_to(Recipe("", "service"))
+    steps = of_dockerfile(build.dockerfile, folder.text(build.dockerfile), service).build_steps
+    names = [joined(build.directory, name) for words in steps for name in installed_lists(words)]
+    lists = [re.sub(r"#.*", "", folder.text(name)) for name in names if name in folder.files]
+    return has_only_cpu_torch(" ".join([*map(" ".join, steps), *lists]))
 
 
 def _without_others(folder: Folder, options: ProjectOptions) -> tuple[list[Candidate], list[str]]:

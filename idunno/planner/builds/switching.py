@@ -10,7 +10,7 @@ from idunno.planner.builds.choosing import own_build
 from idunno.planner.builds.own_build import project_with
 from idunno.planner.projects.services import gpus_at
 from idunno.planner.runs.options import ProjectOptions
-from idunno.planner.starts.hardware import Hardware, hardware_in
+from idunno.planner.starts.hardware import Hardware, hardware_in, hardware_of_argument
 from idunno.planner.starts.recipes import Dockerfile
 
 
@@ -24,7 +24,8 @@ def is_for_former_device(options: ProjectOptions, *names: str) -> bool:
 def for_new_device(options: ProjectOptions, recorded: ProjectOptions) -> ProjectOptions:
     """`recorded`, without such a target or build argument. A value such as ubuntu:24.04 names no
     hardware, but the default that it replaces does. Raises InvalidArgument, OSError."""
-    if bool(_gpus(options)) == bool(options.inherited.gpus) or not (recorded.target or recorded.build_args):
+    gpus = _gpus(options)
+    if bool(gpus) == bool(options.inherited.gpus) or not (recorded.target or recorded.build_args):
         return recorded
     build = own_build(Path(options.path), replace(options, container=True))
     parsed = Dockerfile(build.dockerfile, build.folder.text(build.dockerfile), {})
@@ -32,6 +33,7 @@ def for_new_device(options: ProjectOptions, recorded: ProjectOptions) -> Project
         name: value
         for name, value in recorded.build_args.items()
         if hardware_in(name, value or "", parsed.defaults.get(name, "")) == Hardware.UNSTATED
+        or hardware_of_argument(name, value or "") == Hardware.of(gpus)
     }
     stage = parsed.stage(recorded.target)
     is_kept = stage is not None and not is_for_former_device(options, stage.name, stage.recipe.base)

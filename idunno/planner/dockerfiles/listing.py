@@ -34,6 +34,7 @@ from idunno.planner.packages.stored_list import open_list, reading
 from idunno.planner.projects.folder import joined
 from idunno.planner.projects.readme import readme_packages
 from idunno.planner.starts import programs
+from idunno.planner.starts.hardware import has_only_cpu_torch
 
 _GIT: Final = re.compile(r"""\bgit\+\w+://|\bgit"? *[=:] *["']|type = "git\"""")
 _READS_METADATA: Final = re.compile(r"importlib[._]metadata|importlib import .*metadata|pkg_resources")
@@ -234,7 +235,7 @@ def _finish_for_pip(project: Project, listing: Listing) -> None:
     names = set(map(name_of, pip.lines))
     if "torch" in names and any(map(is_cuda, names)) and not (listing.is_closed or project.folder.gpus):
         pip.drop(name for name in names if re.fullmatch(r"(nvidia-(?!ml)|cuda-).*|triton", name))
-        project.notes.append(f"the CUDA libraries in {listing.file} are left out: `--device gpu` keeps them")
+        project.notes.append(f"the CUDA libraries in {listing.file} are left out: this container gets no GPU")
     if any(name.startswith(WHEELS) and name.endswith(".whl") for name in project.context):
         pip.archives.append(WHEELS)
     for line in (split_hashes(one)[0] for one in pip.lines if not one.startswith("-")):
@@ -336,7 +337,8 @@ def _mismatches(listing: Listing, found: Survey) -> Iterator[str]:
 def _unused_gpu(listing: Listing) -> Iterator[str]:
     """The base image has no CUDA, so only the packages bring it."""
     lines = " ".join([*listing.requirements, *listing.pip.lines])
-    if re.search(r"\+cpu\b|/whl/cpu\b", lines):
+    is_unlocked = listing.tool and listing.file and listing.file.name in ("pyproject.toml", "Pipfile")
+    if has_only_cpu_torch(" ".join([lines, *(listing.texts.values() if is_unlocked else ())])):
         yield f"{listing.file} asks for PyTorch's CPU build, which uses no GPU: change it, or give `--requirements`"
     for name, better in _FOR_GPUS.items():
         if name in listing.names and not (re.search(rf"\b{name} *\[", lines) or any(map(is_cuda, listing.names))):

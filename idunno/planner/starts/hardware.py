@@ -36,6 +36,16 @@ class Hardware(Enum):
         return order.index(self) if self in order else len(order)
 
 
+def has_only_cpu_torch(text: str) -> bool:
+    """Whether this text names PyTorch's CPU build or its index, and none for CUDA."""
+    return bool(re.search(r"(\+|/whl/)cpu\b", text)) and not re.search(r"(\+|/whl/)cu\d", text)
+
+
+def hardware_of_argument(name: str, value: str) -> Hardware:
+    """Of a build argument, as in DEVICE=cuda or USE_CUDA=1."""
+    return hardware_in(name if value.lower() in ("1", "true", "on") else value)
+
+
 def hardware_in(*names: str) -> Hardware:
     text = " ".join(names).lower()
     patterns = {Hardware.CPU: _CPU, Hardware.OTHER: _OTHER, Hardware.NVIDIA: _NVIDIA}

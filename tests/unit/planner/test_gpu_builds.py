@@ -1,21 +1,28 @@
 """The plan of a container that gets a GPU, and the offer of one."""
 
+import asyncio
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from idunno.base.errors import Conflict, Incompatible, PermissionDenied
+from idunno.base.errors import Conflict, Incompatible, ModelFailed, PermissionDenied
 from idunno.cli.commands import deploy
+from idunno.cli.common.running import run
+from idunno.client.deploy.container_choice import with_device
 from idunno.client.deploy.hint import offered_gpus
 from idunno.client.deploy.request import DeployRequest
+from idunno.client.fetching import step
+from idunno.features.trial import cli as trial
 from idunno.models.hosted.containers import Container
 from idunno.models.hosted.needs import CPU, GPU, Needs, StatedNeeds
 from idunno.models.kinds.launch import Entry, GivenOptions, Launch
 from idunno.planner.advice.gpu_offers import wanted_gpus
 from idunno.planner.builds.redeploy import kept_options
 from idunno.planner.runs.options import ProjectOptions
+from idunno.scheduler.api.applications import DeployHistory
 from tests.containers.engine import write_files
 from tests.unit.planner.advice.support import (
     APP,
@@ -39,6 +46,7 @@ SERVING_ON_GPU = Needs((), GPU, "amd64", 1)
 BOTH = SERVER | {"Dockerfile.gpu": GPU_IMAGE}
 TORCH = APP | {"requirements.txt": "flask\ntorch==2.5.0\nnvidia-cublas-cu12==12.4.5.8\n"}
 BY_ARGUMENT = f"ARG BASE=python:3.11\nFROM $BASE\nARG MODEL\n{SETUP}{START}"
+CPU_INDEX = "https://download.pytorch.org/whl/cpu"
 COMPOSE = "services: {api: {build: ., ports: ['8000'], %s}}"
 RESERVED = "deploy: {resources: {reservations: {devices: [{driver: nvidia, capabilities: [gpu], %s}]}}}"
 
@@ -219,3 +227,77 @@ def test_a_change_to_a_gpu_drops_the_stage_and_base_for_cpus():
     old = Entry(launch=Launch(container=Container("", "amd64", flags=(("--target", "cpu"), ("--build-arg", "BASE=x")))))
     assert not kept_options(ProjectOptions(path=".", needs=ON_GPU), old, (), in_container=True).container_flags()
     assert len(kept_options(ProjectOptions(path="."), old, (), in_container=True).container_flags()) == 2
+
+
+@pytest.mark.parametrize(
+    ("argument", "is_kept"), [("BASE=nvidia/cuda", True), ("USE_CUDA=1", True), ("USE_CUDA=0", False)]
+)
+def test_a_change_to_a_gpu_keeps_the_argument_that_chooses_one(argument, is_kept):
+    write_files(Path(), APP | {"Dockerfile": BY_ARGUMENT})
+    old = Entry(launch=Launch(container=Container("", "amd64", flags=(("--build-arg", argument),))))
+    assert bool(kept_options(ProjectOptions(path=".", needs=ON_GPU), old, (), in_container=True).build_args) == is_kept
+
+
+@pytest.mark.parametrize(("history", "gpus"), [(DeployHistory(coming=1), 0), (DeployHistory(serving=1, coming=2), 1)])
+async def test_a_first_version_that_still_loads_passes_no_gpu_on(history, gpus):
+    stored = Mock(needs=SERVING_ON_GPU, has_failed_to_start=False, history=history, settings=Mock(version=1))
+    request = await with_device(Mock(_call=AsyncMock(return_value=stored)), DeployRequest("demo", "."))
+    assert request.project.inherited.gpus == gpus
+
+
+@pytest.mark.parametrize(
+    ("files", "warns"),
+    [
+        ({"Dockerfile": f"{IMAGE}RUN pip install torch --index-url {CPU_INDEX}\n"}, True),
+        ({"Dockerfile": f"{IMAGE}RUN pip install -r all.txt\n", "all.txt": "torch==2.5.0+cpu\n"}, True),
+        ({"Dockerfile": f"{IMAGE}RUN pip install -r all.txt\n", "all.txt": "torch  # or torch==2.5.0+cpu\n"}, False),
+        (
+            {
+                "requirements.txt": "",
+                "pyproject.toml": '[project]\nname = "a"\ndependencies = ["flask", "torch"]\n'
+                f'[[tool.uv.index]]\nurl = "{CPU_INDEX}"\n',
+            },
+            True,
+        ),
+        ({"requirements.txt": 'torch==2.5.0+cpu; os_name == "nt"\ntorch==2.5.0+cu124; os_name != "nt"\n'}, False),
+    ],
+    ids=["step", "list", "comment", "index of uv", "other platform"],
+)
+def test_pytorch_for_cpus_on_a_gpu_is_named(files, warns):
+    files = {name: text for name, text in (APP | files).items() if text}
+    assert ("PyTorch's CPU build" in report(files, "--container", "--device", "gpu")) == warns
+
+
+def test_a_dry_run_refuses_a_reservation_without_a_container():
+    assert "are for a container" in report({"model.py": "def predict(x):\n    return x\n"}, "--gpus", "2", status=1)
+
+
+def test_a_container_without_a_gpu_is_offered_none_for_its_cuda_libraries():
+    assert "--device" not in report(TORCH, "--container")
+
+
+@pytest.mark.parametrize("words", [[".", "--container"], ["Dockerfile"]])
+def test_a_trial_runs_a_container_on_the_cpu(monkeypatch, words):
+    write_files(Path(), SERVER | {"model.toml": 'device = "gpu"'})
+    cluster = Mock(deploy=AsyncMock(side_effect=ModelFailed("it ends here")))
+    monkeypatch.setattr("idunno.client.temporary.trial_node", lambda serves_http: nullcontext("node"))
+    monkeypatch.setattr(trial, "_with_log", lambda cluster, answer, output: answer)
+    monkeypatch.setattr(trial, "work", lambda action, where: asyncio.run(action(cluster)))
+    assert run(words, trial.try_) == 1
+    assert cluster.deploy.call_args.kwargs["device"] == CPU
+
+
+def test_a_trial_is_promised_no_gpu(monkeypatch):
+    monkeypatch.setattr("idunno.client.deploy.hint.IS_TRIAL", Mock(get=lambda: True))
+    assert "it gets a trial on the CPU" in report(APP | {"model.toml": 'device = "gpu"'}, status=1)
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("needs", [ON_GPU, ON_CPU])
+async def test_a_failed_fetch_says_that_it_had_no_gpu(monkeypatch, needs):
+    monkeypatch.setattr(step, "Fetch", lambda *given: Mock(run=AsyncMock(side_effect=ModelFailed("no driver"))))
+    project = Mock(options=ProjectOptions(fetch=True, needs=needs), is_container=True)
+    project.spec.needs = needs
+    with pytest.raises(ModelFailed, match="no driver") as raised:
+        await step.FetchStep(project, None, None).run(Path(), 1, Mock(), Mock(), Mock())
+    assert ("--cache-dir" in str(raised.value)) == (needs == ON_GPU)

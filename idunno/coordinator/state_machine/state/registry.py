@@ -231,7 +231,7 @@ class Registry:
         check_label("model", command.model)
         check_kind(command.runtime, machine_version)
         check_settings(command)
-        files = checked_files(command, namespace)
+        files = checked_files(command, namespace, machine_version)
         if command.trial is not None:
             check_rollout(command.model, command.trial, self.find(command.model), machine_version)
         if entry is None:

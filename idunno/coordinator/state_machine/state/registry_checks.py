@@ -75,13 +75,15 @@ def _with_blocks(file: ModelFile, namespace: Namespace) -> ModelFile:
     return replace(file, blocks=namespace.version(file.name, file.version).blocks)
 
 
-def checked_files(command: Deploy, namespace: Namespace) -> tuple[ModelFile, ...]:
+def checked_files(command: Deploy, namespace: Namespace, machine_version: int) -> tuple[ModelFile, ...]:
     """For the version's record."""
     if not 1 <= len(command.files) <= MODEL_FILES_MAX:
         raise InvalidArgument(f"a model has 1 to {MODEL_FILES_MAX} files, {command.model} has {len(command.files)}")
     if len({file.path for file in command.files}) != len(command.files):
         raise InvalidArgument(f"two files of model {command.model} have the same path")
-    files = tuple(_with_blocks(file, namespace) for file in command.files)
+    files = command.files
+    if machine_version >= LARGE_IMAGES_SINCE:
+        files = tuple(_with_blocks(file, namespace) for file in files)
     for file in files:
         stored = namespace.version(file.name, file.version)
         if stored.blocks != file.blocks or stored.size != file.size:
