@@ -1,7 +1,7 @@
 # Everything with which a node runs user code: sandboxes, model environments and trainings.
 from __future__ import annotations
 
-import shutil
+import os
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -49,8 +49,9 @@ def node_sandboxes(directory: Path, config: NodeConfig, memory: Memory) -> Sandb
     of_one = memory.usable() * MEMORY_PERCENT // 100
     if config.model_memory:
         of_one = parse_size("model_memory", config.model_memory) + ROWS_BYTES
-    disk = shutil.disk_usage(directory)
-    floor_bytes = SdfsConfig(floor_bytes=config.disk_reserve_bytes).floor(Space(disk.free, disk.total))
+    disk = os.statvfs(directory)
+    space = Space(disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize)
+    floor_bytes = SdfsConfig(floor_bytes=config.disk_reserve_bytes).floor(space)
     limits = Limits(of_one, parse_size("sandbox_disk", config.sandbox_disk), store_floor_bytes=floor_bytes)
     guard = MemoryGuard(memory.usable(), lambda: memory.available(with_swap=True))
     return Sandboxes(str(directory), limits, is_on=config.sandbox, guard=guard)

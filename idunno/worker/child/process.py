@@ -79,6 +79,7 @@ from idunno.scheduler.state.printed_lines import LAST_LINES
 from idunno.worker.child.cpu_use import CpuUse
 from idunno.worker.child.hold import Holds
 from idunno.worker.child.responses import EXTENSION_MAX, EXTENSION_MIN_S, Responses, charged_s, error_of  # noqa: F401
+from idunno.worker.child.states import TRANSITIONS
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels, allocated_bytes
 from idunno.worker.hosting.own_folder import OwnFolder
 from idunno.worker.hosting.runner import ModelDied, NextTurn, ProcessRole
@@ -101,13 +102,6 @@ CHECK_S: Final = 5.0
 """How often the process is checked for a hung request."""
 
 LOAD: Final = "load"
-
-TRANSITIONS: Final[dict[str, dict[str, str]]] = {
-    "starting": {"ready": "idle", "died": "dead"},
-    "idle": {"called": "busy", "died": "dead"},
-    "busy": {"responded": "idle", "died": "dead"},
-    "dead": {"died": "dead"},
-}
 
 A = TypeVar("A", bound=Response)
 
