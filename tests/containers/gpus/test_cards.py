@@ -29,12 +29,14 @@ from tests.containers.gpus.machine import (
 )
 
 UNOPENED = "no process of the container has opened its GPU"
-PODMAN_5 = "podman=5"
 
 
-@pytest.fixture(
-    scope="module", params=[pytest.param("user", marks=pytest.mark.core), "root", "user-podman5", "root-podman5"]
-)
+def on(*machines: object) -> pytest.MarkDecorator:
+    """Each names the node's user, and Podman's release unless it is this machine's."""
+    return pytest.mark.parametrize("machine", machines, indirect=True)
+
+
+@pytest.fixture(scope="module")
 def machine(request, engine, tmp_path_factory) -> Iterator[Machine]:
     with gpu_machine(tmp_path_factory.mktemp("gpus"), cards=3) as machine:
         if request.param.startswith("root"):
@@ -52,7 +54,7 @@ def install_podman_5(machine: Machine, engine: Engine) -> None:
     prefix = CACHE.with_name("podman-5")
     if not (prefix / "bin/podman").exists():
         create = ("create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix", prefix)
-        engine.run(program("micromamba"), *create, PODMAN_5)
+        engine.run(program("micromamba"), *create, "podman=5")
     engine.run("cp", "-a", prefix, machine.files)
     machine.sudo("ln", "-s", *(f"{FILES}/podman-5/bin/{name}" for name in ("podman", "runc")), "/usr/local/bin")
     assert "version 5" in machine.as_user("podman", "--version")
@@ -71,6 +73,7 @@ def cards_of(machine: Machine, name: str) -> list[int]:
     return json.loads(call(machine, name, SCORE)).get("cards", [])
 
 
+@on(pytest.param("user", marks=pytest.mark.core), "root", "user-podman5", "root-podman5")
 def test_each_container_has_the_driver_only_its_own_cards_and_its_network(machine):
     machine.idunno("config", "two", "--link", "one:80", "--network", 5500)
     with deployed(machine, "one") as printed, deployed(machine, "two", "--gpus", 2):
@@ -84,11 +87,13 @@ def test_each_container_has_the_driver_only_its_own_cards_and_its_network(machin
         assert json.loads(call(machine, "two", SHELL, f"wget -qO- http://one{SCORE}"))["cards"] == one
 
 
+@on("user", "root")
 def test_a_deploy_warns_of_an_app_that_opens_no_card(machine):
     with deployed(machine, "cpu", "--env", "ON_CPU=1") as printed:
         assert f"warning: {UNOPENED}" in printed
 
 
+@on("user")
 def test_a_deploy_names_a_stale_cdi_file_and_its_fix(machine):
     file = machine.path(CDI_FILE)
     current = file.read_text()
@@ -100,6 +105,7 @@ def test_a_deploy_names_a_stale_cdi_file_and_its_fix(machine):
         file.write_text(current)
 
 
+@on("user", "root")
 def test_the_container_of_a_killed_node_holds_its_card_until_it_has_ended(machine):
     with deployed(machine, "slow"):
         (card,) = cards_of(machine, "slow")

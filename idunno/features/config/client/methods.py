@@ -87,7 +87,7 @@ class Configs(Base):
         to `volume_size` (10 GB) in all: see `idunno docs volumes`. `told` gets notices.
 
         `cache_dirs` adds folders of its container that each worker keeps, up to `cache_size`
-        (200 GB) in all: see `idunno docs containers`.
+        (200 GB) in all: see `idunno docs reference/containers`.
 
         A process has `load_timeout` for its start, `request_timeout` for one call, and
         `stop_timeout` for its shutdown, each in seconds or as in "15m". They override model.toml.

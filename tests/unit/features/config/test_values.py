@@ -18,6 +18,7 @@ from idunno.models.hosted.config import (
     timeout_seconds,
     version_needed,
 )
+from idunno.models.timeouts import GPU_LOAD_S, TimeoutSettings
 
 FULL = ModelConfig(
     {"A": "1", "b.c": ""},
@@ -145,3 +146,10 @@ def test_a_timeout_has_a_unit_a_limit_and_needs_an_upgrade(field):
     for wrong in ("0", "2h", "soon", -1, 3601):
         with pytest.raises(InvalidArgument, match="3600"):
             changed(NO_CONFIG, ModelConfig(**{field: timeout_seconds(field, wrong)}))
+
+
+@pytest.mark.parametrize(("setting", "of_toml", "applied"), [(0, None, GPU_LOAD_S), (0, 60, 0), (30, 60, 30)])
+def test_the_load_timeout_of_gpus_yields_to_the_setting_and_to_model_toml(setting, of_toml, applied):
+    config = ModelConfig(load_timeout=setting)
+    assert TimeoutSettings.of(config, has_cards=True).beside(of_toml).load_s == applied
+    assert TimeoutSettings.of(config).beside(of_toml).load_s == setting
