@@ -159,10 +159,8 @@ class Supervisor:
             volume = volume_mounts.VolumeMounts(
                 enclosure, VolumeMount(*plan.volume), files, self._image, start.variables
             )
-            options, targets = (
-                [*options, *volume.fill(start.command or self._image.command, warn)],
-                list(volume.targets),
-            )
+            options = [*options, *volume.fill(start.command or self._image.command, warn)]
+            targets = list(volume.targets)
         if self._caches is not None:
             sources = volume_mounts.cache_mounts(self._caches, files, self._image.user, targets, warn)
             options = [*options, *(f"--volume={source}:{target}" for target, source in sources.items())]
