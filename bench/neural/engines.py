@@ -37,14 +37,16 @@ from tests.containers.engines.images import llama_server_image
 
 NAME, SLOTS = "llm", 8
 ARGUMENTS = f"--parallel {SLOTS} --ctx-size {512 * SLOTS} --cache-ram 0".split()
-STREAMS = [24 + 7 * number % 25 for number in range(3 * SLOTS)]
+STREAMS = [16 + 7 * number % 25 for number in range(2 * SLOTS)]
 """The tokens of each stream. They differ, so that requests do not end together."""
-FIRST_TOKENS = 60
+FIRST_TOKENS = 40
+TASK_ROWS = 32
+"""An eighth of the default, so that a short job has several tasks."""
 PARTS = ("streams", "job", "first")
 
 
 def row(number: int) -> dict[str, object]:
-    return {"prompt": f"Tell story {number}.", "max_tokens": 6 + number % 7, "temperature": 0}
+    return {"prompt": f"Story {number}", "max_tokens": 6 + number % 7, "temperature": 0}
 
 
 @contextmanager
@@ -77,9 +79,8 @@ def bare_job(address: str, prompts: int) -> int:
 
 
 def our_job(client: idunno.Cluster, prompts: int) -> int:
-    return sum(
-        one["output"]["completion_tokens"] for one in client.infer(NAME, list(map(row, range(prompts)))).results()
-    )
+    job = client.infer(NAME, list(map(row, range(prompts))), batch_size=TASK_ROWS)
+    return sum(one["output"]["completion_tokens"] for one in job.results())
 
 
 def first_token_ms(address: str) -> float:
@@ -147,8 +148,8 @@ def run_bare(engine: Engine, image: Path, arguments: list[str], stack: ExitStack
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("parts", nargs="*", default=PARTS)
-    parser.add_argument("--rounds", type=int, default=2, help="of the job; the streams get three times as many")
-    parser.add_argument("--prompts", type=int, default=320, help="a task has 256")
+    parser.add_argument("--rounds", type=int, default=2, help="of the job; the streams get twice as many")
+    parser.add_argument("--prompts", type=int, default=3 * TASK_ROWS)
     parser.add_argument("--threads", type=int, default=len(os.sched_getaffinity(0)), help="of each engine")
     given = parser.parse_args()
     arguments = [*ARGUMENTS, "--threads", str(given.threads)]
@@ -165,7 +166,7 @@ def main() -> None:
         if "first" in given.parts:
             compare_first_tokens(bare, ours, node)
         if "streams" in given.parts:
-            compare(f"{SLOTS} streams", partial(streams, bare), partial(streams, ours), 3 * given.rounds, node)
+            compare(f"{SLOTS} streams", partial(streams, bare), partial(streams, ours), 2 * given.rounds, node)
         if "job" in given.parts:
             sides = partial(bare_job, bare, given.prompts), partial(our_job, client, given.prompts)
             compare(f"a job of {given.prompts} prompts", *sides, given.rounds, node)

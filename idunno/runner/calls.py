@@ -35,6 +35,10 @@ from idunno.runner.interface.model import CallContext, handler_of
 GATHER_S: Final = 0.05
 """How long a poll gathers the events of streams that have begun. Each response wakes the gateway
 and the client, and while they run, all threads of an engine wait for the one that they displace."""
+ENGINE_WAIT_S: Final = 0.2
+"""How long a poll waits for an engine's next event, unless its gateway hurries it."""
+ENGINE_STEP_S: Final = 0.005
+"""The events of one step of an engine arrive within about this time."""
 OPENING: Final = ("open", "try")
 
 Response: TypeAlias = tuple[BatchResponse, Sequence[Bytes]]
@@ -55,6 +59,7 @@ class CallServer(Calls):
         self.on_ending: Callable[[int, Ending], None] = lambda fingerprint, ending: None
         self._opened_s = 0.0  # of the latest call
         self._report_slots: Callable[[], SlotReport] | None = None  # kept, so that a poll needs no model
+        self._is_engine = False  # likewise
 
     def serve(self, request: StreamRequest, data: memoryview) -> Response:
         began_s = time.monotonic()
@@ -75,7 +80,7 @@ class CallServer(Calls):
             handler, opening = _handler(model, chosen), _decoded(decode_opening, data)
             self.open(request.stream, handler, _decoded(msgspec.json.decode, opening.body), opening.file)
             self._opened_s = began_s
-            self._report_slots = model.inner.slots
+            self._report_slots, self._is_engine = model.inner.slots, model.signature.is_engine
         else:
             context = _context(model, chosen)
             batch = self._bodies.read(request.kind, request.sizes, data, model, context, chosen)
@@ -134,9 +139,13 @@ class CallServer(Calls):
     def _share_slice(self, calls: Collection[OpenCall], request: StreamRequest) -> CallLoad:
         began_s, cpu_s = time.monotonic(), time.process_time()
         quiet_s = began_s - self._opened_s  # requests come in bursts, and would wait behind this poll
+        gather_s, wait_s = min(GATHER_S, quiet_s), 0.0 if request.step in OPENING else min(SLICE_S, quiet_s)
+        if wait_s and self._is_engine and 0 < len(calls) == len(self):  # no other poll waits
+            self._wait_for_any(calls, ENGINE_WAIT_S)
+            gather_s, wait_s = max(ENGINE_STEP_S, began_s + gather_s - time.monotonic()), 0.0
         if calls and all(call.is_between_events for call in calls):
-            self._hurried.wait(min(GATHER_S, quiet_s))
-        self.advance(calls, 0.0 if request.step in OPENING else min(SLICE_S, quiet_s))
+            self._hurried.wait(gather_s)
+        self.advance(calls, wait_s)
         busy_s = min(time.monotonic() - began_s, time.process_time() - cpu_s)  # waiting for a server is no load
         ended = [call.stepped_s - call.opened_s for call in calls if call.ending is not None]
         return CallLoad(ended, busy_s, busy_s * max(0, len(self) - 1))

@@ -347,7 +347,8 @@ class LocalChannel(Channel):
 
     def hurry(self) -> None:
         """End the wait of the poll in flight. Only a web app's process reads beside a batch."""
-        self.web.outbox.put(encode(Hurry()), [])
+        if self.in_flight:
+            self.web.outbox.put(encode(Hurry()), [])
 
     def send_web(self, step: InferenceRequest) -> None:
         try:

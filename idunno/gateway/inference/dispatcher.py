@@ -411,6 +411,9 @@ class Dispatcher:
     def _scheduled_flush(self, pool: ReplicaPool) -> None:
         pool.flush_scheduled = False
         self._flush(pool)
+        if pool.is_engine and pool.queue:
+            for channel in pool.channels.values():
+                channel.hurry()
 
     def _flush(self, pool: ReplicaPool, *, has_waited: bool = False) -> None:
         if not pool.channels and not self._may_load(pool.route) and not pool.replicas.linked(self.clock()):

@@ -54,7 +54,7 @@ class ReplicaPool:
         self.idle: list[LocalChannel] = []
         self.replicas = replicas
         self.route: ModelRoute | None = None  # None: this version does not serve
-        self.is_stepwise = self.flush_scheduled = False
+        self.is_stepwise = self.is_engine = self.flush_scheduled = False
         self.reported_stuck = 0  # the number of stuck local channels, as announced to other gateways
         self.batches = 0
         self._slots = 0  # of each process, if they cache prompts
@@ -67,7 +67,8 @@ class ReplicaPool:
     def set_route(self, route: ModelRoute | None) -> None:
         self.route = route
         signature = self.queue.signature = None if route is None else route.signature
-        self._slots = signature.concurrency if signature and (signature.kind == "gguf" or signature.is_engine) else 0
+        self.is_engine = signature is not None and signature.is_engine
+        self._slots = signature.concurrency if signature and (signature.kind == "gguf" or self.is_engine) else 0
         self.is_stepwise = route is not None and route.is_stepwise
         self.replicas.update(() if route is None else route.holders, self._outbound.announced(self.key))
 
@@ -245,7 +246,7 @@ class ReplicaPool:
             return costs[channel]
         self.batches += 1
         channel.steps.append(step)
-        if channel.in_flight and self.queue.signature is not None and self.queue.signature.is_engine:
+        if self.is_engine:
             channel.hurry()
         self.send_step(channel, now)
         return None

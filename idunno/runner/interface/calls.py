@@ -47,8 +47,9 @@ class OpenCall:
 
     @property
     def is_between_events(self) -> bool:
-        """Whether its stream has begun, and another thread works for it."""
-        return self.dropped > 0 and self.woken_s > 0 and self.ending is None and not self.events
+        """Whether its stream has begun, and another thread works for it. The first event may have
+        only a role."""
+        return self.dropped > 1 and self.woken_s > 0 and self.ending is None and not self.events
 
 
 class Calls:
@@ -132,6 +133,13 @@ class Calls:
         """End the waits of the present or the next request. Any thread may call it."""
         self._hurried.set()
         self._woken.set()
+
+    def _wait_for_any(self, calls: Collection[OpenCall], timeout_s: float) -> None:
+        """Return once one of them has something to do or to show."""
+        self._woken.clear()
+        is_idle = all(one.woken_s == math.inf and not one.events and one.ending is None for one in calls)
+        if is_idle and not self._hurried.is_set():
+            self._woken.wait(timeout_s)
 
     def wait(self, timeout_s: float) -> None:
         """Return once a call was woken since the last `advance`. Any thread may call it."""

@@ -67,19 +67,21 @@ class Relay:
 
     def send(self, request: Request, call: Call) -> Generator[dict[str, Any] | Wait, None, Body]:
         """Yields the events of a stream, or returns the body. Raises ApiError."""
-        events, room = deque[dict[str, Any]](), asyncio.Semaphore(EVENTS_MAX)
+        events, room = deque[dict[str, Any]](), asyncio.Event()
 
         async def emit(event: dict[str, Any]) -> None:
-            await room.acquire()
             events.append(event)
             call.wake()
+            if len(events) >= EVENTS_MAX:
+                room.clear()
+                await room.wait()
 
         result = self._start(self._send(request, emit, is_live=call.is_live))
         result.add_done_callback(lambda _: call.wake())
         try:
             while not result.done() or events:
-                if events:
-                    self._loop.call_soon_threadsafe(room.release)
+                if len(events) == EVENTS_MAX // 2:  # not for each event, since it wakes the loop
+                    self._loop.call_soon_threadsafe(room.set)
                 yield events.popleft() if events else WAIT
             return result.result()
         finally:

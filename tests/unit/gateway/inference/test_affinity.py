@@ -157,12 +157,13 @@ async def test_a_conversation_returns_to_its_process_on_a_node_with_several(sign
             await request.ended()
 
 
-async def test_a_new_call_ends_the_wait_of_an_engines_poll():
+@pytest.mark.parametrize("topic", ["b", "x" * BODY_BYTES_MAX], ids=["offered", "queued"])
+async def test_a_new_call_ends_the_wait_of_an_engines_poll(topic):
     async with world() as w:
         process = Process(w)
         chat(w, "a", 1, signature=ENGINE)
         await process.next_batch()
-        chat(w, "b", 1, signature=ENGINE)
+        chat(w, topic, 1, signature=ENGINE)
         assert decode_for_web_app((await next_of(process.packets)).head) == Hurry()
 
 

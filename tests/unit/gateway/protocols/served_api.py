@@ -14,6 +14,7 @@ from idunno.gateway.protocols.chat_apis.errors import refusal
 from idunno.gateway.protocols.openai import errors
 from idunno.models import openai
 from idunno.models.openai import WAIT, Reply
+from idunno.models.signature import Signature
 from idunno.runner.calls import CallServer
 from idunno.runner.interface import calls
 from tests.support.fake_gateway import World
@@ -21,7 +22,7 @@ from tests.unit.gateway.transport import Client
 
 
 def new_process():
-    return CallServer(lambda: SimpleNamespace(inner=SimpleNamespace(slots=None)), None)
+    return CallServer(lambda: SimpleNamespace(inner=SimpleNamespace(slots=None), signature=Signature("", (), ())), None)
 
 
 class Api(World):
