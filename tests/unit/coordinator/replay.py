@@ -121,6 +121,7 @@ def _story(rng: random.Random, world: World, job: str) -> None:
         certificate = CertificateRecord((domain.name,), "chain", 1, 2, domain.acme_directory)
         steps += [(TryDomain(domain), ADMIN), (SetOrders(orders, certificate, job.encode()), SYSTEM)]
         steps += [(SetDomain(domain), ADMIN)]
+        steps += [(c.Reserve(one.model, (), (), ""), SYSTEM) for one in world.machine.registry.models()[:1]]
     for command, actor in steps:
         for _ in range(2):
             world.now_ms += rng.randrange(10)
