@@ -7,8 +7,8 @@ job       the same for a job of prompts, from its submission to its results; the
           the same prompts from sixteen threads
 first     the time to the first token of an idle engine
 
-Both engines stay loaded, and take turns. The model is SmolLM2-135M-Instruct, on the CPU. Each line
-also has the CPU time of idunno's own processes. It takes about five minutes on two cores, after
+Both engines stay loaded, and take turns. The model is SmolLM2-135M-Instruct, on the CPU. The rates
+come with the CPU time of idunno's own processes. It takes about five minutes on two cores, after
 the first run has built the image. It needs what `scripts/test --containers` installs, on the PATH.
 """
 
@@ -117,15 +117,10 @@ def compare(what: str, bare: Callable[[], int], ours: Callable[[], int], rounds:
     )
 
 
-def compare_first_tokens(bare: str, ours: str, node: int) -> None:
-    before_s = own_cpu_s(node)
+def compare_first_tokens(bare: str, ours: str) -> None:
     pairs = [(first_token_ms(bare), first_token_ms(ours)) for _ in range(1 + FIRST_TOKENS)][1:]
-    theirs_ms, ours_ms = map(statistics.median, zip(*pairs, strict=True))
-    print(
-        f"first token: podman run {theirs_ms:.1f} ms, idunno {ours_ms:.1f} ms, {ours_ms - theirs_ms:.1f} ms later; "
-        f"{1000 * (own_cpu_s(node) - before_s) / FIRST_TOKENS:.1f} ms of CPU time for a request",
-        flush=True,
-    )
+    bare_ms, ours_ms = map(statistics.median, zip(*pairs, strict=True))
+    print(f"first token: podman run {bare_ms:.1f} ms, idunno {ours_ms:.1f} ms ({ours_ms - bare_ms:+.1f})", flush=True)
 
 
 def run_bare(engine: Engine, image: Path, arguments: list[str], stack: ExitStack) -> str:
@@ -164,7 +159,7 @@ def main() -> None:
         bare, ours, node = run_bare(engine, image, arguments, stack), cluster.members()[0]["http"], cluster.pid("n1")
         streams(bare), streams(ours)  # each slot caches the system prompt
         if "first" in given.parts:
-            compare_first_tokens(bare, ours, node)
+            compare_first_tokens(bare, ours)
         if "streams" in given.parts:
             compare(f"{SLOTS} streams", partial(streams, bare), partial(streams, ours), 2 * given.rounds, node)
         if "job" in given.parts:
