@@ -380,7 +380,7 @@ class _Terminal:
             bar.start()
 
     def show_progress(self, info: ModelInfo) -> None:
-        self._wait_reason.update((info, len(self._notices)), info.reason)
+        self._wait_reason.update((info, len(self._notices)), "" if info.gpus and info.loading else info.reason)
         for worker in info.workers:
             if self._states.get(worker.node) != worker.state:
                 self._states[worker.node] = worker.state
@@ -479,7 +479,7 @@ def _worker_notes(info: ModelInfo, options: DeployOptions) -> Iterator[str]:
             yield f"{worker.node} {lacks}"
         elif worker.error:
             yield f"{worker.node} could not set it up: {render.printable(worker.error)}"
-    if len(info.workers) < (requested := _requested_workers(options)):
+    if not info.gpus and len(info.workers) < (requested := _requested_workers(options)):
         nodes = render.counted(len(info.workers), "node")
         yield f"{requested} workers were requested, but only {nodes} can hold {info.model} now"
 

@@ -59,8 +59,8 @@ def _steps(gpu: Gpu, held: Sequence[int], users: Users, scratch: str) -> Iterato
         raise OSError(
             results[0] if results else f"it ended with exit status {status}: {' '.join(printed[-300:].split())}"
         )
-    if (seen := [f"{CUDA}:{card}" for card in json.loads(results[0])]) != [gpu.device.id]:
-        raise OSError(f"the container must see only this card, but sees {', '.join(seen) or 'none'}")
+    if others := {f"{CUDA}:{card}" for card in json.loads(results[0])} - {gpu.device.id}:  # cuInit needs one
+        raise OSError(f"the container must see only this card, but sees {', '.join(sorted(others))}")
 
 
 def _create(enclosure: Enclosure, scratch: str) -> None:

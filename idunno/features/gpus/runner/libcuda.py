@@ -13,7 +13,8 @@ MARK = "result: "
 
 
 def visible_cards(library: ctypes.CDLL) -> dict[str, str]:
-    """The names of those on which this process could compute, by UUID. Raises OSError."""
+    """The names of those on which this process could compute, by UUID; none if the driver starts,
+    but is too old to name them. Raises OSError."""
 
     def call(function: str, *arguments: object) -> None:
         if status := getattr(library, function)(*arguments):
@@ -29,7 +30,8 @@ def visible_cards(library: ctypes.CDLL) -> dict[str, str]:
 
     count = ctypes.c_int()
     call("cuInit", 0)
-    call("cuDeviceGetCount", ctypes.byref(count))
+    if hasattr(library, "cuDeviceGetUuid"):
+        call("cuDeviceGetCount", ctypes.byref(count))
     return dict(map(card, range(count.value)))
 
 
