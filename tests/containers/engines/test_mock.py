@@ -75,6 +75,25 @@ def test_an_engine_serves_chats_and_jobs_by_its_name(cluster, client, gateway, p
     client.undeploy("mock")
 
 
+def test_a_job_outlasts_a_killed_engine(cluster, client, gateway, project):
+    client.deploy("dies", project, container=True, task="chat", options={"batch_requests": 2})
+    prompts = ["after the restart" if row == 20 else str(row) for row in range(48)]
+    job = client.infer("dies", prompts)
+    until(lambda: "after the restart" in facts(gateway, "dies")["prompts"], "the second task")
+    requests.get(f"{gateway}/web/dies/kill", timeout=60)
+    assert text_of(chat(gateway, "dies", "the restart")) == "THE RESTART"
+    assert [one["output"]["text"] for one in job.results()] == [one.upper() for one in prompts]
+    client.undeploy("dies")
+
+
+def test_an_engine_with_a_network_may_have_a_shadow(client, gateway, project):
+    client.set_config("shadowed", network=[443])
+    client.deploy("shadowed", project, container=True, task="chat")
+    assert client.deploy("shadowed", project, env={"A": "b"}, shadow=True).version == 2
+    assert text_of(chat(gateway, "shadowed", "still here")) == "STILL HERE"
+    client.undeploy("shadowed")
+
+
 def test_a_long_answer_needs_no_stream(client, gateway, project):
     client.deploy("slow", project, container=True, task="chat")
     assert text_of(chat(gateway, "slow", "sleep 35")) == "SLEEP 35"

@@ -63,6 +63,7 @@ def test_it_obeys_a_limit_of_tokens(openai, name, limit):
     assert (answer.usage.completion_tokens, answer.choices[0].finish_reason) == (3, "length")
 
 
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
 def test_a_client_that_leaves_frees_the_engine(gateway, openai, name):
     """Ollama generates one answer at a time, and llama-server shows its slots."""
     endless = {"prompt": "1, 2, 3, 4, 5, 6, 7,", "temperature": 0, "max_tokens": 4000}
