@@ -8,7 +8,9 @@ from typing import Final
 
 _TYPE_PARAMETERS: Final = re.compile(rb"(?m)^([ \t]*(?:async def|def|class|type) \w+)\[.*?\](?= *[(:=])")
 _TYPE_ALIAS: Final = re.compile(rb"(?m)^([ \t]*)type (?=\w+ *=)")
-_F_STRING: Final = re.compile(rb"""(?is)(?<=[\s(\[{,=+:])r?fr?("{3}|'{3}|"|')(?:\{\{|\{[^{}]*\}|\\.|(?!\1).)*+\1?""")
+_F_STRING: Final = re.compile(  # before Python 3.11.5, `*+` ends wrongly here
+    rb"""(?is)(?<=[\s(\[{,=+:])r?fr?("{3}|'{3}|"|')(?>(?:\{\{|\{[^{}]*\}|\\.|(?!\1).)*)\1?"""
+)
 _FIELD: Final = re.compile(rb"\{[^{}]*\}")
 
 

@@ -6,8 +6,8 @@ import re
 from typing import Final
 
 _STATUS_LINE: Final = re.compile(rb"HTTP/1\.[01] \d{3}\b")
-_HEADS: Final = re.compile(rb"(?:HTTP/1\.1 1(?!01)(?>.*?\n\r?\n))*+(.*?\n)(\r?\n.*)", re.DOTALL)
-"""Interim responses, the final head, and the rest."""
+_HEADS: Final = re.compile(rb"(?>(?:HTTP/1\.1 1(?!01)(?>.*?\n\r?\n))*)(.*?\n)(\r?\n.*)", re.DOTALL)
+"""Interim responses, the final head, and the rest. Before Python 3.11.5, `*+` ends wrongly here."""
 _SPACE_BEFORE_COLON: Final = re.compile(rb"(?m)^([^\s:]+)[ \t]+:")
 _LENGTH: Final = re.compile(rb"(?im)^content-length:(.*)\n")
 

@@ -1,0 +1,28 @@
+"""Patterns that Debian 12's Python 3.11.2 would match wrongly if they had a possessive repeat."""
+
+import os
+import subprocess
+
+import pytest
+
+from idunno.connectors.s3.client.text_parts import _Records
+from idunno.models.kinds.newer_syntax import _F_STRING
+from idunno.runtimes.web.container.response_heads import _HEADS
+
+PYTHON = "/usr/bin/python3.11"
+RECORDS = _Records(None, [], ",", 1)
+
+
+@pytest.mark.skipif(not os.path.exists(PYTHON), reason=f"there is no {PYTHON}")
+@pytest.mark.parametrize(
+    ("pattern", "text"),
+    [
+        (_HEADS, b"HTTP/1.1 101 Go\r\n\r\n"),
+        (_F_STRING, b' f"a""b"'),
+        (RECORDS._plain, b'a,"b'),
+        (RECORDS._escaped, b'a,"b'),
+    ],
+)
+def test_the_systems_python_finds_the_same(pattern, text):
+    code = f"import re; one = re.compile({pattern.pattern!r}, {pattern.flags}).search({text!r}); print(one.regs)"
+    assert subprocess.check_output([PYTHON, "-c", code], text=True).strip() == str(pattern.search(text).regs)
