@@ -27,6 +27,8 @@ GROWTH_BYTES_MAX: Final = 2 * 1024**3
 RELEASE_S: Final = 5.0
 """For the end of the container that has filled a cache."""
 POLL_S: Final = 0.1
+PAUSE_FACTOR: Final = 500
+"""Caches that seem to have room are measured again after this multiple of the CPU time."""
 
 
 class OpenCaches:
@@ -36,6 +38,7 @@ class OpenCaches:
     def __init__(self, plan: CachePlan, root_id: int) -> None:
         self.plan, self._root_id = plan, root_id
         self.size_bytes = self.excess_bytes = self._growth_bytes = self._written_bytes = 0
+        self._free_then, self._due_s = 0, 0.0
         self.locks: dict[str, int] = {}
         os.makedirs(plan.folder, 0o700, exist_ok=True)
         for name in plan.paths:
@@ -66,15 +69,24 @@ class OpenCaches:
 
     def measure(self, written_bytes: int) -> None:
         """`written_bytes`: what the container has written since its start, to any file."""
-        before, self.size_bytes = self.size_bytes, self._size_bytes()
-        if self.size_bytes > self.plan.limit_bytes or self._free_bytes() < self.plan.reserve_bytes:
-            self.excess_bytes += max(0, min(self.size_bytes - before, written_bytes - self._written_bytes))
-            self._growth_bytes += self.size_bytes - before
+        before, free = self.size_bytes, self._free_bytes()
+        likely = before + max(0, self._free_then - free)
+        if time.monotonic() >= self._due_s or self._beyond_full(likely, free) > 0:
+            began_s = time.thread_time()
+            self.size_bytes, self._free_then = self._size_bytes(), free
+            self._due_s = time.monotonic() + (time.thread_time() - began_s) * PAUSE_FACTOR
+        if (beyond := self._beyond_full(self.size_bytes, free)) > 0:
+            grown = min(self.size_bytes - before, beyond)
+            self.excess_bytes += max(0, min(grown, written_bytes - self._written_bytes))
+            self._growth_bytes += grown
             if self._growth_bytes > GROWTH_BYTES_MAX:
                 self.excess_bytes = self._growth_bytes
         else:
             self.excess_bytes = self._growth_bytes = 0
         self._written_bytes = written_bytes
+
+    def _beyond_full(self, size_bytes: int, free_bytes: int) -> int:
+        return max(size_bytes - self.plan.limit_bytes, self.plan.reserve_bytes - free_bytes)
 
     def _is_overfull(self) -> bool:
         """Other files may have filled the disk. A model then keeps its weights at first."""

@@ -40,7 +40,8 @@ def test_only_the_writer_is_charged_and_a_full_cache_is_emptied_once_it_is_unuse
     serving.measure(1_000)
     downloading.measure(2 * LIMIT)
     serving.measure(10 * LIMIT)  # elsewhere
-    assert (serving.excess_bytes, downloading.excess_bytes) == (1_000, 2 * LIMIT)
+    assert serving.excess_bytes == 1_000
+    assert LIMIT < downloading.excess_bytes <= 2 * LIMIT
     end(downloading)
     with pytest.raises(OSError, match=f"still uses the caches.*{fix}"):
         start(**limits)
@@ -69,6 +70,27 @@ def test_much_growth_is_charged_also_if_no_writer_is_known(start, monkeypatch):
     for name in "ab":
         (folder / name).write_bytes(os.urandom(2 * LIMIT))
         caches.measure(0)
-        charged.append(caches.excess_bytes > 4 * LIMIT)
+        charged.append(caches.excess_bytes > 3 * LIMIT)
     end(caches)
     assert charged == [False, True]
+
+
+def test_growth_up_to_the_limit_is_charged_to_nobody(start, monkeypatch):
+    monkeypatch.setattr(opened, "GROWTH_BYTES_MAX", 3 * LIMIT)
+    serving, folder, _ = start(limit_bytes=10 * LIMIT)
+    (folder / "weights").write_bytes(os.urandom(11 * LIMIT))
+    serving.measure(0)
+    end(serving)
+    assert serving.excess_bytes == 0
+
+
+def test_files_are_counted_again_early_only_if_the_disk_has_lost_enough_room(start, monkeypatch):
+    monkeypatch.setattr(opened, "PAUSE_FACTOR", 10**9)
+    (caches, folder, _), sizes = start(), []
+    for name, free_bytes in (("a", 10 * LIMIT), ("b", 10 * LIMIT - 1), ("c", 9 * LIMIT)):
+        (folder / name).touch()
+        monkeypatch.setattr(caches, "_free_bytes", lambda free_bytes=free_bytes: free_bytes)
+        caches.measure(0)
+        sizes.append(caches.size_bytes)
+    end(caches)
+    assert sizes[0] == sizes[1] < sizes[2]
