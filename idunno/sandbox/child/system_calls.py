@@ -91,10 +91,12 @@ def container_program(machine: str, *, has_gpu: bool = False) -> bytes:
         ),
         ("syslog 103 116", _return(_DENY)),
     ]
-    if not has_gpu:  # NCCL allocates its shared memory this way, with no fallback
-        # It could fill the disk between two measurements. Mode 3 frees space, as a JVM does.
-        rules.append(("fallocate 285 47", _only(1, (3,), otherwise=_ERROR | errno.EOPNOTSUPP) + _return(_ALLOW)))
-    return _assembled(machine, rules)
+    # It could fill the disk between two measurements. Mode 3 frees space, as a JVM does.
+    fallocate, unsupported = _allow_if(1, 3, mask=0xFFFFFFFF), _ERROR | errno.EOPNOTSUPP
+    if has_gpu:  # NCCL allocates its shared memory this way, with no fallback: lengths below 1 GiB pass
+        upper_half = [(_LOAD, 0, 0, 16 + 8 * 3 + 4), (_EQUAL, 1, 0, 0), *_return(unsupported)]
+        fallocate += upper_half + _allow_if(3, 0, mask=0xC0000000)
+    return _assembled(machine, [*rules, ("fallocate 285 47", fallocate + _return(unsupported))])
 
 
 def _assembled(machine: str, rules: list[tuple[str, Code]]) -> bytes:
