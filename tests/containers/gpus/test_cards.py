@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import socket
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
@@ -120,3 +122,35 @@ def test_the_container_of_a_killed_node_holds_its_card_until_it_has_ended(machin
             assert machine.sudo("sh", "-c", f"flock -n {lock} true || echo held").split() == ["held"]
             assert sum("httpd" in one.command for one in machine.processes()) == 1
         until(lambda: cards_of(machine, "slow") == [card], "its restart", timeout_s=120)
+
+
+@on("user")
+def test_a_container_on_a_card_downloads_into_its_cache(machine):
+    def respond() -> None:
+        with server.accept()[0] as connection:
+            connection.recv(4096)
+            connection.sendall(b"HTTP/1.0 200 OK\r\n\r\nweights")
+
+    machine.idunno("config", "qwen", "--cache-dir", "/home/app/.cache", "--network", 443)
+    with (
+        ThreadPoolExecutor(1, initializer=machine.join_network) as inside,
+        inside.submit(socket.create_server, ("127.0.0.1", 443)).result() as server,
+        deployed(machine, "qwen"),
+    ):
+        server.settimeout(60)
+        inside.submit(respond)
+        script = "cd /home/app/.cache; wget -qO file http://host.containers.internal:443/; cat file"
+        assert call(machine, "qwen", SHELL, script) == "weights"
+
+
+@on("user")
+def test_a_secrets_new_value_announces_the_outage_of_the_only_replica(machine):
+    def copy_token() -> str:
+        return printed_by(machine, "config", "keyed", "--secret", "TOKEN")
+
+    machine.idunno("secret", "set", "TOKEN", given="first-value")
+    copy_token()
+    with deployed(machine, "keyed"):
+        assert "an outage" not in copy_token()
+        machine.idunno("secret", "set", "TOKEN", given="second-value")
+        assert "an outage of keyed begins" in copy_token()

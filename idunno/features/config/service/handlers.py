@@ -56,8 +56,11 @@ class ConfigService:
         names = checked_variables(dict.fromkeys(change.given.secrets, ""))
         command = msgspec.structs.replace(command, sealed={name: await self._sealed(call, name) for name in names})
         before = machine.configs.of(change.model)
+        secrets = list(machine.secrets.of_name(change.model, before))
         await self._node.cluster.propose(command, actor=call.actor, request=change.request, timeout_s=left_s(call))
-        return notices(await self._node.cluster.read(left_s(call)), command, before, call.actor.name)
+        machine = await self._node.cluster.read(left_s(call))
+        has_new_secret = secrets != list(machine.secrets.of_name(change.model, before))
+        return notices(machine, command, before, call.actor.name, has_new_secret=has_new_secret)
 
     async def _sealed(self, call: Call[api.ChangeConfig], name: str) -> bytes:
         """The value in the request, or the caller's own, or that of a transferred version."""

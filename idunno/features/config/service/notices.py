@@ -37,7 +37,9 @@ _WITHOUT_RESTART: Final = (
 """The settings that running processes follow."""
 
 
-def notices(machine: MachineState, command: SetConfig, before: ModelConfig, user: str) -> ConfigChanged:
+def notices(
+    machine: MachineState, command: SetConfig, before: ModelConfig, user: str, *, has_new_secret: bool
+) -> ConfigChanged:
     """`machine` has applied the command of this user."""
     model, given = command.model, command.given
     notes, warnings = list[str](), list[str]()
@@ -62,7 +64,7 @@ def notices(machine: MachineState, command: SetConfig, before: ModelConfig, user
                 "to check its batching: deploy it again if it writes anything"
             )
         warnings += _unset_paths(serving, before, machine.configs.of(model))
-        if _restarts_only_replica(machine, serving, before):
+        if _has_one_replica(machine, serving) and (has_new_secret or _restarts(before, machine.configs.of(model))):
             warnings.append(f"an outage of {model} begins: its only replica stops, and loads again on its GPU")
         notes += _replicas(serving, before, machine.configs.of(model))
     elif machine.configs.of(model):
@@ -146,12 +148,15 @@ def _unset_paths(serving: ModelRecord, before: ModelConfig, config: ModelConfig)
         )
 
 
-def _restarts_only_replica(machine: MachineState, serving: ModelRecord, before: ModelConfig) -> bool:
+def _has_one_replica(machine: MachineState, serving: ModelRecord) -> bool:
+    return serving.needs.gpus > 0 and len(machine.registry.replicas(serving.model)) == 1
+
+
+def _restarts(before: ModelConfig, after: ModelConfig) -> bool:
     def for_processes(config: ModelConfig) -> ModelConfig:
         return replace(config, **{field: getattr(NO_CONFIG, field) for field in _WITHOUT_RESTART})
 
-    is_changed = for_processes(machine.configs.of(serving.model)) != for_processes(before)
-    return is_changed and serving.needs.gpus > 0 and len(machine.registry.replicas(serving.model)) == 1
+    return for_processes(after) != for_processes(before)
 
 
 def _replicas(serving: ModelRecord, before: ModelConfig, config: ModelConfig) -> Iterator[str]:
