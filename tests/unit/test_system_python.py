@@ -7,6 +7,7 @@ import pytest
 
 from idunno.connectors.s3.client.text_parts import _Records
 from idunno.models.kinds.newer_syntax import _F_STRING
+from idunno.runner.signatures.example import _TWO_RECORDS
 from idunno.runtimes.web.container.response_heads import _HEADS
 
 PYTHON = "/usr/bin/python3.11"
@@ -18,6 +19,7 @@ RECORDS = _Records(None, [], ",", 1)
     ("pattern", "text"),
     [
         (_HEADS, b"HTTP/1.1 101 Go\r\n\r\n"),
+        (_TWO_RECORDS, b'a"\nb\n'),
         (_F_STRING, b' f"a""b"'),
         (RECORDS._plain, b'a,"b'),
         (RECORDS._escaped, b'a,"b'),

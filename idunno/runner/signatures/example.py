@@ -26,7 +26,7 @@ EXAMPLE_ROWS: Final = 16
 EXAMPLE_BYTES_SHOWN: Final = 16 * 1024
 """Each node keeps each signature."""
 JSON_BYTES_READ: Final = 1024 * 1024
-_TWO_RECORDS: Final = re.compile(rb'(?:(?:[^"\n]++|"[^"]*+")++\n){1,2}')
+_TWO_RECORDS: Final = re.compile(rb'(?:(?!\n)[^"\n]*(?:"[^"]*"[^"\n]*)*\n){1,2}')
 
 
 def example_of(folder: Path) -> Path | None:
