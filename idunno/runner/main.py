@@ -388,6 +388,7 @@ class ServeLoop:
     def __init__(self, pipe: AgentPipe, free_memory: Callable[[], None]) -> None:
         self.slicer = TimeSlicer()
         self.activity: Activity | None = None
+        self.ahead = Ahead(pipe.upcoming)
         self._pipe, self._free_memory = pipe, free_memory
         self._channel: RequestHandler | None = None
         self._poll = select.poll()
@@ -415,6 +416,7 @@ class ServeLoop:
             is_from_agent = self._pipe.fileno() in dict(arrived)
             if self._channel is not None and len(arrived) > is_from_agent:
                 self._serve(self._channel)
+                self.ahead.expire(time.monotonic())
             if is_from_agent:
                 request = self._pipe.read()
                 if request is None:
@@ -557,7 +559,7 @@ def main() -> None:
         responses.flush()
         return work.await_turn()
 
-    runner = ModelRunner(work.pause, work.slicer, work.in_thread, Turns(await_turn), Ahead(pipe.upcoming))
+    runner = ModelRunner(work.pause, work.slicer, work.in_thread, Turns(await_turn), work.ahead)
     if len(sys.argv) > 1:
         channel, page = map(int, sys.argv[1:])
         sys.setswitchinterval(GIL_SWITCH_S)

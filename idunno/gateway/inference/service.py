@@ -189,6 +189,7 @@ class InferenceService:
             request.operation = call = self.calls.add(request, api, step)
             if rollout is not None:
                 request.version = self.applications.next_version(rollout, partial(serves, api=api), call.prefixes.key)
+                call.is_in_rollout = bool(request.version)
         except IdunnoError as error:
             request.turn_away(error)
         else:

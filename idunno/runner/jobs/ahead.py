@@ -7,13 +7,15 @@ Rule 2: it is only a guess. If another chunk runs next, it is cancelled.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from idunno.inputs.common.rows import Bad, Chunk
 from idunno.ipc.control import Upcoming
 from idunno.runner.batching.joining import join
 from idunno.runner.interface.model import Results
 from idunno.runner.interface.stepwise import JobRows
+
+UNCLAIMED_S: Final = 10.0
 
 
 class Place(NamedTuple):
@@ -44,6 +46,15 @@ class Ahead:
     def __init__(self, upcoming: Callable[[], Upcoming | None] = lambda: None) -> None:
         self.upcoming = upcoming
         self.begun: BegunChunk | None = None
+        self._unclaimed_s = 0.0  # since when no task has run
+
+    def on_task_done(self, now_s: float) -> None:
+        self._unclaimed_s = now_s
+
+    def expire(self, now_s: float) -> None:
+        """Call it between tasks: the announced one may be cancelled, or run elsewhere."""
+        if self.begun is not None and now_s > self._unclaimed_s + UNCLAIMED_S:
+            self.cancel()
 
     def take(self, place: Place) -> BegunChunk | None:
         if self.begun is not None and self.begun.place != place:

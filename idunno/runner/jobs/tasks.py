@@ -70,6 +70,10 @@ class Tasks:
             ran = self._run(model, task, observer)
         except BatchRejected as error:
             raise with_advice(error, model.signature) from error.__cause__
+        except BaseException:
+            self.ahead.cancel()
+            raise
+        self.ahead.on_task_done(time.monotonic())
         more: list[TaskResult] = []
         for first, last in task.more if ran.content else ():
             if (ran, *more)[-1].signature is not None:  # the others must run by that verdict
@@ -84,6 +88,7 @@ class Tasks:
     def _run(self, model: BatchedModel, task: Run, observer: Observer | None) -> TaskResult:
         chosen = options.decode(task.options)
         if api := chosen.api:
+            self.ahead.cancel()
             handler, step_s = handler_of(model, api, model.context()), timeouts.call_s(model.signature)
             lines = api_lines.LineRunner(handler, step_s, self.pause, self.slicer, self.in_thread)
             return lines.run(task, model.signature.concurrency)
@@ -162,7 +167,6 @@ class Task:
 
     def _pause(self) -> None:
         if self._tasks.pause():
-            self._tasks.ahead.cancel()
             raise Cancelled("the task was cancelled")
 
     def _run_next(self, first: int) -> tuple[int, Chunk, Results]:
@@ -230,8 +234,8 @@ class Task:
             return begun.results()
 
     def _look_ahead(self, following: int) -> bool:
-        """Begin the chunk at this row, or else the upcoming task's first. Returns whether another
-        attempt may succeed."""
+        """Begin the chunk at this row, or else the upcoming task's first. False: this chunk must
+        not try again."""
         ahead, task = self._tasks.ahead, self._task
         if task.bad:  # the search for a row that kills the process must run no others
             return False

@@ -17,6 +17,7 @@ from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.kinds.upstream import CA_VARIABLE, FILE, PREFIX, TASKS, Upstream, decode, read_address
 from idunno.models.openai import Call, Steps
 from idunno.runner.adapters.built_in import BuiltInPredictor, extended
+from idunno.runner.interface import timeouts
 from idunno.runtimes.upstream.check import checked
 from idunno.runtimes.upstream.handlers import Served, handle
 from idunno.runtimes.upstream.relay import Relay
@@ -31,11 +32,15 @@ def load(setup: Setup) -> Predictor:
         served = checked(relay, upstream)
     else:
         served = Served(stored.source.removeprefix(PREFIX), stored.token_limit)
-    return relayed(relay, upstream, served)
+    return relayed(relay, upstream, served, timeouts.call_s(None))
 
 
 def relayed(
-    relay: Relay, upstream: Upstream, served: Served, watch: Callable[[Call, Steps], Steps] = lambda call, steps: steps
+    relay: Relay,
+    upstream: Upstream,
+    served: Served,
+    call_s: float,
+    watch: Callable[[Call, Steps], Steps] = lambda call, steps: steps,
 ) -> BuiltInPredictor:
     """`watch` wraps the steps of each call."""
 
@@ -43,7 +48,7 @@ def relayed(
         return watch(call, handle(relay, served, endpoint, call))
 
     handlers = {api: partial(open_call, api) for task in upstream.tasks for api in TASKS[task]}
-    rows = predictor(relay, served.model, handlers, upstream.batch_requests * len(upstream.addresses))
+    rows = predictor(relay, served.model, handlers, upstream.batch_requests * len(upstream.addresses), call_s)
     return dataclasses.replace(
         extended(rows),
         task=upstream.tasks[0],

@@ -29,6 +29,8 @@ EVENTS_MAX: Final = 64
 """How many events of a stream wait for its handler."""
 TAIL_S: Final = 0.02
 """How long the end of the body may follow [DONE], if the connection is to be reused."""
+EXIT_S: Final = 1.0
+"""After a fatal error, vLLM answers its open requests with 500, and closes its port soon after."""
 EVENT_STREAM: Final = "text/event-stream"
 
 T = TypeVar("T")
@@ -60,7 +62,7 @@ class Relay:
         self._queue, self._ended = asyncio.Lock(), asyncio.Event()
         self._loop = loop
         self.on_broken: Callable[[], Awaitable[None]] | None = None
-        """Awaited before a broken connection fails a request. It may end this process instead."""
+        """Awaited before a broken connection or a 500 fails a request. It may end this process."""
 
     def name(self, server: int) -> str:
         return f"server {server + 1} of {len(self._servers)}" if len(self._servers) > 1 else "the server"
@@ -189,6 +191,11 @@ class Relay:
             if request.streams:
                 raise Broken("does not stream its response")
             return body
+        except ApiError as error:
+            if self.on_broken is not None and error.http_status == 500 and not is_refusal(error):
+                await asyncio.sleep(EXIT_S)
+                await self.on_broken()
+            raise
         except Silent as error:
             raise ApiError(f"{name} {error}", 504, code="upstream_timeout") from None
         except Broken as error:

@@ -13,12 +13,12 @@ from idunno.base.errors import ModelFailed
 from idunno.models.kinds.interface import Predictor
 from idunno.models.openai import EMBEDDINGS, GENERATING, RERANK, Call, Handler
 from idunno.models.signature import TEXT, TensorSpec
-from idunno.models.timeouts import CALL_S
 from idunno.runtimes.common.chat import chat_predictor
 from idunno.runtimes.upstream.handlers import request_for
 from idunno.runtimes.upstream.relay import Relay
 
-WAIT_S: Final = 0.8 * CALL_S
+WAIT_SHARE: Final = 0.8
+"""Of the call timeout."""
 TEXTS_MAX: Final = 32
 """For one request: the default limit of text-embeddings-inference."""
 INDEPENDENT: Final = "the server answers each row by itself"
@@ -51,14 +51,14 @@ class _Scores(msgspec.Struct):
     results: tuple[_Score]
 
 
-def predictor(relay: Relay, model: str, handlers: Mapping[str, Handler], concurrency: int) -> Predictor:
+def predictor(relay: Relay, model: str, handlers: Mapping[str, Handler], concurrency: int, call_s: float) -> Predictor:
     """For the first endpoint. `concurrency`: how many rows of a job the servers get at once."""
     endpoint = next(iter(handlers))
 
     def ask(form: type[T], bodies: Iterable[dict[str, Any]]) -> list[T]:
         requests = [request_for(model, endpoint, Call(body)) for body in bodies]
         try:
-            return [msgspec.convert(response, form) for response in relay.wait_for(requests, WAIT_S)]
+            return [msgspec.convert(response, form) for response in relay.wait_for(requests, WAIT_SHARE * call_s)]
         except msgspec.ValidationError as error:
             raise ModelFailed(f"the server's response is not one of /{endpoint}: {error}") from None
 

@@ -75,12 +75,13 @@ def test_an_engine_serves_chats_and_jobs_by_its_name(cluster, client, gateway, p
     client.undeploy("mock")
 
 
-def test_a_job_outlasts_a_killed_engine(cluster, client, gateway, project):
+@pytest.mark.parametrize("ending", ["kill", "fail"])
+def test_a_job_outlasts_its_engine(cluster, client, gateway, project, ending):
     client.deploy("dies", project, container=True, task="chat", options={"batch_requests": 2})
     prompts = ["after the restart" if row == 20 else str(row) for row in range(48)]
     job = client.infer("dies", prompts)
     until(lambda: "after the restart" in facts(gateway, "dies")["prompts"], "the second task")
-    requests.get(f"{gateway}/web/dies/kill", timeout=60)
+    requests.get(f"{gateway}/web/dies/{ending}", timeout=60)
     assert text_of(chat(gateway, "dies", "the restart")) == "THE RESTART"
     assert [one["output"]["text"] for one in job.results()] == [one.upper() for one in prompts]
     client.undeploy("dies")

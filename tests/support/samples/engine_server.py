@@ -3,6 +3,7 @@
 It repeats the words of a prompt in upper case, and obeys only `max_tokens`. Prompts are orders too:
 "endless" lasts until its client leaves, "sleep S" takes that long, and "after X" is answered once
 the prompt X has arrived. With $LOADING, /v1/models first has that status, or no model for "empty".
+After /fail, it answers with 500 and soon exits, as vLLM does.
 """
 
 import json
@@ -24,6 +25,11 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
         if self.path == "/kill":
             os.kill(os.getpid(), 9)
+        if self.path == "/fail":
+            threading.Timer(0.3, os._exit, [1]).start()
+            with changed:
+                facts["has_failed"] = True
+                changed.notify_all()
         if self.path != "/v1/models":
             return self.reply(facts)
         facts["lists"] += 1
@@ -50,6 +56,8 @@ class Handler(BaseHTTPRequestHandler):
         words = self.obey(prompt).upper().split()[: body.get("max_tokens")]
         with changed:
             facts["open"] -= 1
+        if "has_failed" in facts:
+            return self.reply({"error": "the engine is dead"}, 500)
         return self.answer(words, body.get("stream"))
 
     def obey(self, prompt):
@@ -58,7 +66,11 @@ class Handler(BaseHTTPRequestHandler):
             time.sleep(float(value))
         if order == "after":
             with changed:
-                return prompt if changed.wait_for(lambda: value in facts["prompts"], 20) else "never"
+                return (
+                    prompt
+                    if changed.wait_for(lambda: value in facts["prompts"] or "has_failed" in facts, 20)
+                    else "never"
+                )
         if order == "endless":
             select.select([self.connection], [], [])
             facts["left"] += 1

@@ -17,7 +17,7 @@ from typing import Final, Protocol, TypeAlias
 
 import msgspec
 
-from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, Unavailable
+from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, NotFound, Unavailable
 from idunno.base.text import join_notes
 from idunno.gateway import compat
 from idunno.gateway.inference.core.affinity import Search
@@ -181,6 +181,7 @@ class OpenCall:
         self.note = ""  # on how its input was read, or on a wait for the model to load
         self.paused_at: float | None = None  # since then, the client has no room
         self.poller: Poller | None = None
+        self.is_in_rollout = False  # a rollout has chosen its version, and not its client
         self._opening: StepRequest | None = None
 
     @cached_property
@@ -247,6 +248,9 @@ class OpenCall:
 
     def _on_opened(self, outcome: Outcome) -> None:
         step, self._opening = self._opening, None
+        if isinstance(outcome, NotFound) and self.is_in_rollout and not self.request.finished:
+            self.request.version, self.is_in_rollout = 0, False  # that version has gone meanwhile
+            return self.start()
         if isinstance(outcome, IdunnoError):
             return self.finish(outcome)
         assert step is not None

@@ -268,7 +268,8 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
     others: tuple[ModelRoute, ...] = ()
     """The other versions that are served, because an application or a rollout names them."""
     rollout: tuple[int, int] | None = msgspec.field(default=None, name="trial")
-    """The canary or shadow version, and its percentage of the requests."""
+    """The canary or shadow, or else a version whose replicas on GPUs are being replaced, and its
+    percentage of the requests."""
     has_rule: bool = False
     """A rule judges the rollout."""
     owner: str = ""

@@ -23,6 +23,7 @@ from idunno.models.kinds.interface import Setup
 from idunno.models.kinds.run_files import RunFiles
 from idunno.models.kinds.upstream import PREFIX, SILENCE_MAX_S, SILENCE_S, Engine, Upstream
 from idunno.models.openai import Call, SlotReport, Steps
+from idunno.models.timeouts import CALL_S
 from idunno.runner.adapters.built_in import BuiltInPredictor
 from idunno.runner.interface import timeouts
 from idunno.runner.interface.container import AppContainer
@@ -55,12 +56,12 @@ class EngineRelay:
 
     def __init__(self, engine: Engine, setup: Setup, address: Address, loop: asyncio.AbstractEventLoop) -> None:
         host, port = self._address = address
-        timeout_s = timeouts.settings.call_s or RunFiles.in_folder(setup.folder).toml.timeout_s or SILENCE_S
+        self._stated_s = timeouts.settings.call_s or RunFiles.in_folder(setup.folder).toml.timeout_s
         self._upstream = Upstream(
             (f"http://[{host}]:{port}/v1" if ":" in host else f"http://{host}:{port}/v1",),
             engine.tasks,
             engine.model if setup.signature is None else setup.signature.source.removeprefix(PREFIX),
-            timeout=min(timeout_s, SILENCE_MAX_S),
+            timeout=min(self._stated_s or SILENCE_S, SILENCE_MAX_S),
             batch_requests=engine.batch_requests,
         )
         self._relay = Relay(self._upstream, _key(engine, setup), loop)
@@ -87,7 +88,7 @@ class EngineRelay:
     def predictor(self, app: ContainerApp) -> BuiltInPredictor:
         self._relay.on_broken = app.await_survival
         conversations = Conversations()
-        found = relayed(self._relay, self._upstream, self._served, conversations.watch)
+        found = relayed(self._relay, self._upstream, self._served, self._stated_s or CALL_S, conversations.watch)
         return replace(found, web=app, slots=conversations.report)
 
 

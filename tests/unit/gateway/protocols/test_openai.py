@@ -9,7 +9,7 @@ import msgspec
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from idunno.base.errors import ModelFailed, Unavailable
+from idunno.base.errors import ModelFailed, NotFound, Unavailable
 from idunno.gateway.channels.channel import finish
 from idunno.gateway.inference.core.calls import PAUSE_S
 from idunno.gateway.inference.core.request import RoundTrip
@@ -230,6 +230,19 @@ async def test_a_canary_gets_its_share_but_no_request_for_another_repository(api
     assert [step.version for step in api.predictions.asked].count(canary.version) == 2
     assert [one.answered for one in api.models.applications.rollout("words").stats.variants] == [6, 2]
     assert api.models.applications.rollout("words").pairs.take().total == 2
+
+
+async def test_a_call_goes_to_the_serving_version_if_that_of_its_rollout_has_gone(api):
+    route = api.predictions.routes["words"]
+    other = msgspec.structs.replace(route, version=route.version + 1)
+    api.predictions.routes["words"] = msgspec.structs.replace(route, others=(other,), rollout=(other.version, 100))
+    api.feed(Reply({}))
+    client = api.post()
+    [opening] = api.pending()
+    assert opening.version == other.version
+    opening.failed(NotFound("that version does not serve"))
+    api.serve()
+    assert client.answers()[0][0] == 200
 
 
 async def test_a_form_reaches_the_handler_with_its_file(api):

@@ -1,6 +1,7 @@
 """A container with a task: its load, its conversations, and the rows of its jobs."""
 
 import json
+import time
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -142,3 +143,14 @@ def test_a_cancelled_task_cancels_the_rows_ahead(job, container):
     with pytest.raises(Cancelled):
         job(["endless"] * 2, (0, 1), upcoming=(1, 2), is_cancelled=lambda: facts(container)["open"] == 2)
     until(lambda: facts(container)["left"] == 2, "the end of both requests")
+
+
+def test_rows_ahead_of_a_task_that_never_comes_expire(engine, container, tmp_path):
+    model, path, ahead = engine(batch_requests=2), tmp_path / "prompts.jsonl", Ahead(lambda: Upcoming("first", 1, 2))
+    path.write_text('"after endless"\n"endless"\n')
+    task = Run(str(path), "jsonl", 0, 1, "", rules_of(model.signature), inline=10**6, name="first")
+    Tasks(lambda: False, TimeSlicer(), lambda work: work(), ahead=ahead).run(model, task)
+    ahead.expire(time.monotonic())
+    assert ahead.begun is not None
+    ahead.expire(time.monotonic() + 60)
+    until(lambda: facts(container)["left"], "the end of the request")
