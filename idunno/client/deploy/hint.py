@@ -46,8 +46,11 @@ class Hint:
     def __init__(self, request: DeployRequest, *, may_read: bool = True) -> None:
         path, access = path_of(request), Access(tuple(request.secrets), tuple(request.ports))
         is_local = isinstance(path, str | os.PathLike) and (os.path.exists(path) or is_image(str(path)))
-        self.is_on = may_read and is_local and not (request.api or request.choices)
+        is_engine = bool(request.choices) and bool(request.project.container or is_image(str(path)))
+        self.is_on = may_read and is_local and not request.api and (is_engine or not request.choices)
         self._options = replace(request.project, model=request.model, path=str(path) if is_local else "", access=access)
+        if is_engine:
+            self._options = replace(self._options, choices=self._options.choices or request.choices)
         self._is_declared = path is not request.path
         has_second_process = request.counts.ask_for_several or request.rollout.is_trial
         self._allows_volume = not (IS_TRIAL.get() or has_second_process or request.rollout.strict)

@@ -172,6 +172,11 @@ def test_a_free_card_is_offered_with_the_build_for_it(free_cards, files, expecte
     assert "idunno deploy" not in report({}, *command[1:])  # it lacks nothing more
 
 
+def test_the_offer_keeps_the_task_of_an_engine(free_cards):
+    command = first_deploy(BOTH, "--container", "--task", "chat")
+    assert (values("--task", command), values("--device", command)) == (["chat"], ["gpu"])
+
+
 @pytest.mark.parametrize(
     ("files", "words"), [(SERVER, ()), (BOTH, ("--device", "cpu")), (BOTH | {"model.toml": 'device = "cpu"'}, ())]
 )
