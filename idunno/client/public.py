@@ -143,6 +143,7 @@ from idunno.scheduler.api.calls import (
     ModelRate as ModelRate,
     ModelWorker as ModelWorker,
     OutputInfo as OutputInfo,
+    ReplicaInfo as ReplicaInfo,
     Rates as Rates,
     TaskCounts as TaskCounts,
     Times as Times,

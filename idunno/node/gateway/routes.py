@@ -71,7 +71,7 @@ class GatewayRoutes:
         registry, before = self._machine.registry, self._versions.pop(model, {})
         serving = registry.find(model)
         numbers = [] if serving is None else [serving.version, *self._machine.pinned_versions(model)]
-        retiring = None if serving is None else gpu_room.retiring_share(self._machine, serving)
+        retiring = gpu_room.retiring_share(self._machine, serving) if serving and serving.needs.gpus else None
         if retiring is not None:
             numbers.append(retiring[0])
         versions: dict[int, _VersionState] = {}

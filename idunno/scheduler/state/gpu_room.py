@@ -125,8 +125,9 @@ def is_displaced(machine: MachineState, record: ModelRecord) -> bool:
 
 def why_no_replica(machine: MachineState, record: ModelRecord) -> str:
     """Why requests for the version need not wait; "" if a container runs or starts for it."""
-    replicas, present = machine.registry.replicas(record.model), machine.roster.present_nodes()
-    if not record.needs.gpus or record.unloaded_by or live_replicas(replicas, record.version, present):
+    if not record.needs.gpus or record.unloaded_by:
+        return ""
+    if live_replicas(machine.registry.replicas(record.model), record.version, machine.roster.present_nodes()):
         return ""
     if is_displaced(machine, record):
         return "it has stopped, because the next version is loading on its GPU"
