@@ -190,10 +190,10 @@ def _state(replica: Replica, error: str, present: Sequence[NodeId]) -> str:
 def retiring_share(machine: MachineState, serving: ModelRecord) -> tuple[int, int] | None:
     """The previous version while its replicas are replaced, and its percentage of the requests."""
     ready = [one for one in machine.registry.replicas(serving.model) if one.is_ready]
-    if not (
-        version := max((one.version for one in ready if one.is_retiring and one.version != serving.version), default=0)
-    ):
+    previous = [one.version for one in ready if one.is_retiring and one.version != serving.version]
+    if not previous:
         return None
+    version = max(previous)
     old = sum(one.version == version and one.is_retiring for one in ready)
     new = max(1, sum(one.version == serving.version for one in ready))
     return version, min(99, max(1, 100 * old // (old + new)))
