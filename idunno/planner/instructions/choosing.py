@@ -10,7 +10,7 @@ from idunno.planner.instructions.documents import NO_INSTRUCTIONS, build_lines, 
 from idunno.planner.instructions.lines import BuildLine, RunLine, is_literal
 from idunno.planner.projects.folder import Folder
 from idunno.planner.projects.services import all_services, is_for_other_uses
-from idunno.planner.starts.hardware import Hardware, hardware_in
+from idunno.planner.starts.hardware import Hardware, hardware_in, is_switched_on
 from idunno.planner.starts.recipes import Dockerfile, Recipe
 
 _SHELLS = ("sh", "bash")
@@ -58,7 +58,7 @@ def _makes(build: BuildLine, run: RunLine) -> bool:
 
 
 def hardware_of_build(line: BuildLine) -> Hardware:
-    switched_on = [name for name, value in line.arguments.items() if value.lower() in ("1", "true", "on")]
+    switched_on = [name for name, value in line.arguments.items() if is_switched_on(value)]
     return hardware_in(line.target, *line.tags, *line.arguments.values(), *switched_on)
 
 

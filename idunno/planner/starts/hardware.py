@@ -16,7 +16,7 @@ _OTHER: Final = re.compile(
 
 
 class Hardware(Enum):
-    """`gpus`: the cards that the planned container gets."""
+    """The hardware that a build is for. `gpus`: the cards that the planned container gets."""
 
     CPU = "cpu"
     UNSTATED = "unstated"
@@ -41,9 +41,14 @@ def has_only_cpu_torch(text: str) -> bool:
     return bool(re.search(r"(\+|/whl/)cpu\b", text)) and not re.search(r"(\+|/whl/)cu\d", text)
 
 
+def is_switched_on(value: str) -> bool:
+    """Whether a build argument's value is a yes, so that its name says what is built."""
+    return value.lower() in ("1", "true", "on")
+
+
 def hardware_of_argument(name: str, value: str) -> Hardware:
     """Of a build argument, as in DEVICE=cuda or USE_CUDA=1."""
-    return hardware_in(name if value.lower() in ("1", "true", "on") else value)
+    return hardware_in(name if is_switched_on(value) else value)
 
 
 def hardware_in(*names: str) -> Hardware:

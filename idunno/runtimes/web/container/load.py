@@ -61,14 +61,16 @@ def load_container(setup: Setup, settings: Container, container: AppContainer) -
     if files.launch.engine is not None:
         relay = EngineRelay(files.launch.engine, setup, server.address, loop)
         relay.await_model(container, deadline_s)
-        warnings += [_ON_CPU] * container.ignores_its_gpus()
+        if container.ignores_its_gpus():
+            warnings.append(_ON_CPU)
         predictor = relay.predictor(ContainerApp(container, server.address, setup, loop))
         return replace(predictor, warnings=warnings, port=server.address[1])
     app, route = ContainerApp(container, server.address, setup, loop), files.launch.route
     if route and setup.hosts:
         choose_name(app, route, setup.hosts)
     fields = checked_fields(app, route, warnings) if route and setup.signature is None else {}
-    warnings += [_ON_CPU] * container.ignores_its_gpus()
+    if container.ignores_its_gpus():
+        warnings.append(_ON_CPU)
     return replace(predictor_of(app, route, fields, warnings), port=server.address[1])
 
 
