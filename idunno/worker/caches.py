@@ -44,7 +44,7 @@ def caches_of(machine: MachineState, version: ModelRecord) -> Caches | None:
 
 
 class CacheSweeper:
-    """Call `on_change` when a model has changed."""
+    """The task that removes unused cache directories. Call `on_change` when a model has changed."""
 
     def __init__(self, podman: Podman, cluster: Log) -> None:
         self._podman, self._cluster = podman, cluster

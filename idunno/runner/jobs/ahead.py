@@ -41,7 +41,7 @@ class BegunChunk(NamedTuple):
 
 
 class Ahead:
-    """`upcoming` returns the agent's last announcement."""
+    """The chunk that was begun early, if any. `upcoming` returns the agent's last announcement."""
 
     def __init__(self, upcoming: Callable[[], Upcoming | None] = lambda: None) -> None:
         self.upcoming = upcoming

@@ -50,7 +50,7 @@ class Request(NamedTuple):
 
 
 class Relay:
-    """`loop` runs in another thread."""
+    """The client of a model's servers. `loop` runs in another thread."""
 
     def __init__(
         self, upstream: Upstream, key: str, loop: asyncio.AbstractEventLoop, tls: ssl.SSLContext | None = None

@@ -32,8 +32,8 @@ PAUSE_FACTOR: Final = 500
 
 
 class OpenCaches:
-    """Pass `locks` to the enclosure, and call `enter` before the container starts. `root_id`: as in
-    Users. Raises OSError."""
+    """One container's cache directories, with their locks and size. Pass `locks` to the enclosure,
+    and call `enter` before the container starts. `root_id`: as in Users. Raises OSError."""
 
     def __init__(self, plan: CachePlan, root_id: int) -> None:
         self.plan, self._root_id = plan, root_id

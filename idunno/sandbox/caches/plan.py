@@ -14,7 +14,7 @@ EXCESS_BYTES_MAX: Final = 16 * 10**6
 
 
 class Caches(NamedTuple):
-    """Those of one version."""
+    """The cache directories of one version."""
 
     paths: Mapping[str, str]  # in the container, by the name of their folder
     limit_bytes: int  # for all together

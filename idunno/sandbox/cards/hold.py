@@ -28,7 +28,8 @@ POLL_S: Final = 0.02
 
 
 class CardHold:
-    """`take` the cards, pass `descriptors` to the enclosure, and then call `close`."""
+    """The locks on one container's cards. `take` them, pass `descriptors` to the enclosure, and
+    then call `close`."""
 
     def __init__(self, directory: str, cards: Cards) -> None:
         self._folder, self._cards = Path(directory, FOLDER), cards

@@ -49,7 +49,8 @@ class _Replica:
 
 
 class GpuHost(ModelHost):
-    """Its first process is set up and restarted as that of any model. `_keep` adds the others."""
+    """The host of a version's replicas on this worker's GPUs. Its first process is set up and
+    restarted as that of any model. `_keep` adds the others."""
 
     def __init__(self, assignment: Assignment, *arguments: Any, **options: Any) -> None:
         super().__init__(assignment, *arguments, **options)

@@ -6,7 +6,7 @@ import msgspec
 
 
 class Reading(msgspec.Struct, frozen=True):
-    """Of all processes on the machine. None: unknown."""
+    """One card's use by all processes on the machine. None: unknown."""
 
     used_bytes: int | None = None
     utilization: float | None = None  # the share of the last second or less in which a kernel ran

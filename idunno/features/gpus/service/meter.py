@@ -35,7 +35,7 @@ VALID_S: Final = 90.0
 
 
 class CardMeter:
-    """`stop` it."""
+    """The latest readings of a node's CUDA cards, renewed on demand. `stop` it."""
 
     def __init__(self, gpus: Iterable[Gpu]) -> None:
         self._cards = [gpu.device.id for gpu in gpus if gpu.device.backend == CUDA]

@@ -34,7 +34,7 @@ ASK_S: Final = 0.5
 
 
 class GpuReports:
-    """Only nodes with GPUs are asked. The use on one that does not respond is unknown."""
+    """The source of GpuInfo. Only nodes with GPUs are asked, and a silent one's use is unknown."""
 
     def __init__(self, node: NodeContext, meter: CardMeter, memory: ModelMemory) -> None:
         self._node, self._meter, self._memory = node, meter, memory

@@ -93,8 +93,9 @@ class EngineRelay:
 
 
 class Conversations:
-    """Those whose prompts the engine has probably cached, so that gateways send their next turns
-    here. An open request has taken its own, as from a slot, so a burst of equal prompts spreads."""
+    """The conversations whose prompts the engine has probably cached, so that gateways send their
+    next turns here. An open request has taken its own, as from a slot, so a burst of equal prompts
+    spreads."""
 
     def __init__(self) -> None:
         self._idle = deque[list[bytes]](maxlen=CONVERSATIONS_MAX)
