@@ -33,9 +33,10 @@ HOLD_POLL_S: Final = 0.002
 _WEB_AT: Final = 32
 """The same fields for a web app's loop, which has its own thread. The first is when it last ran."""
 _BEGUN: Final = slice(56, 64)
+_EXCUSED: Final = slice(64, 72)
 _SYMPTOM_BYTES: Final = 192
 _ROUTE_CHARACTERS_MAX: Final = 120
-_OF_PATH_AT: Final = 64
+_OF_PATH_AT: Final = _EXCUSED.stop
 _OF_REQUESTS_AT: Final = _OF_PATH_AT + _SYMPTOM_BYTES
 _PARTS_AT: Final = _OF_REQUESTS_AT + _SYMPTOM_BYTES
 _REPORT_BYTES_MAX: Final = 32 * 1024
@@ -109,6 +110,14 @@ class Activity:
     def last_s(self) -> float:
         """When the last request came; 0: none did."""
         return max(self._both(2))
+
+    def set_excused(self, excused_s: float) -> None:
+        if not self.is_closed:
+            self._page[_EXCUSED] = _TIME.pack(excused_s)
+
+    def load_clock_s(self) -> float:
+        """The time, without what the agent has excused of the load (patience.py)."""
+        return time.monotonic() - float(_TIME.unpack(self._page[_EXCUSED])[0])
 
     def set_held(self, is_held: bool) -> None:
         if not self.is_closed:

@@ -268,7 +268,7 @@ class ModelRunner:
         return Splits(self._tasks)
 
     def _load(self, request: Load) -> Loaded:
-        asked_s, ENDING.folder = time.monotonic(), request.folder
+        asked_s, ENDING.folder = timeouts.load_clock_s(), request.folder
         timeouts.settings, timeouts.model = request.timeouts, request.model
         link_advice.current = link_advice.Caller(
             request.model, request.keyless_ports, request.secret_values, request.likely_target
@@ -315,7 +315,7 @@ class ModelRunner:
         if self.web is not None:
             if request.health:
                 self.health_path = HealthPath(self.web, request.health, request.hosts)
-                self.health_path.await_ready(_ready_s(model.signature, time.monotonic() - asked_s))
+                self.health_path.await_ready(_ready_s(model.signature, timeouts.load_clock_s() - asked_s))
             self.on_web_app(self.web)
         else:
             import_for_tables(takes_frame=takes_frame(model.signature))
@@ -569,6 +569,7 @@ def main() -> None:
         work.open(RequestHandler(packets, runner.model, activity, runner.observer, runner.streaks))
         runner.on_mismatch, runner.on_parts = activity.report_mismatch, activity.report_parts
         BOARD.report = activity.report_hints
+        timeouts.load_clock_s = activity.load_clock_s
         runner.on_web_app = partial(_serve_web, work, runner, packets, activity)
         os.close(page)
     responses.write(control.encode(Ready()))

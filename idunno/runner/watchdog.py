@@ -5,12 +5,12 @@
 from __future__ import annotations
 
 import faulthandler
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
 from idunno.models.timeouts import Timeouts
+from idunno.runner.interface import timeouts
 
 LOAD_SHARE: Final = 0.9
 """The usable share of the load timeout: the process must end before the agent gives up."""
@@ -19,13 +19,13 @@ LOAD_SHARE: Final = 0.9
 class Watchdog:
     """Create it when the load begins."""
 
-    def __init__(self, timeouts: Timeouts) -> None:
-        self._call_s, self._deadline_s = timeouts.call_s, time.monotonic() + LOAD_SHARE * timeouts.load_s
+    def __init__(self, limits: Timeouts) -> None:
+        self._call_s, self._deadline_s = limits.call_s, timeouts.load_clock_s() + LOAD_SHARE * limits.load_s
 
     @contextmanager
     def call(self) -> Iterator[None]:
         # Its thread needs no GIL, so it also ends a call that hangs in a library.
-        left_s = max(self._deadline_s - time.monotonic(), 0.001)
+        left_s = max(self._deadline_s - timeouts.load_clock_s(), 0.001)
         faulthandler.dump_traceback_later(min(self._call_s, left_s), file=2, exit=True)
         try:
             yield

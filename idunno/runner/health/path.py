@@ -50,13 +50,13 @@ class HealthPath:
 
     def await_ready(self, ready_s: float) -> None:
         """Raises Unhealthy unless a check passes within this time."""
-        began_s = time.monotonic()
+        began_s = timeouts.load_clock_s()
         status = 0
         while True:
             status = self._find_request(began_s + ready_s) or status
             if _passes(status):
                 return
-            waited_s = time.monotonic() - began_s
+            waited_s = timeouts.load_clock_s() - began_s
             if status in REJECTIONS and waited_s >= REJECTED_S:
                 raise Unhealthy(f"{path_failure(self._path, status)}: {self._advice(status)}")
             if waited_s + 2 * STEP_S >= ready_s:
@@ -85,7 +85,7 @@ class HealthPath:
 
     def _try(self, request: WebRequest, until_s: float) -> int:
         self._request = request
-        return self._check(until_s - time.monotonic(), lambda: False)
+        return self._check(STEP_S, lambda: timeouts.load_clock_s() < until_s)
 
     def _advice(self, status: int) -> str:
         if status in REDIRECTS:
@@ -110,11 +110,11 @@ class HealthPath:
                 failing_since_s = time.monotonic() - (0 if status else TIMEOUT_S)
             report(Symptom(time.monotonic() - failing_since_s, status=status))
 
-    def _check(self, timeout_s: float, is_busy: Callable[[], bool]) -> int:
+    def _check(self, timeout_s: float, is_excused: Callable[[], bool]) -> int:
         """The status of one request; 0: there was no response in time."""
         response = self._app.begin(self._app.status_of(self._request, b""))
         while not wait([response], STEP_S).done:
-            if not is_busy():
+            if not is_excused():
                 timeout_s -= STEP_S
             if timeout_s <= 0:
                 response.cancel()

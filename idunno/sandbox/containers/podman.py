@@ -14,6 +14,7 @@ from typing import Final
 
 from idunno.base.errors import ModelFailed
 from idunno.base.tasks import start_process
+from idunno.ipc.patience import Patience
 from idunno.sandbox.caches import plan as caches
 from idunno.sandbox.child.container import helper_command
 from idunno.sandbox.containers.configuration import error_in, search_path
@@ -112,10 +113,12 @@ async def _call(arguments: Sequence[str], timeout_s: float) -> str:
         )
     except OSError as error:
         raise ModelFailed(f"Podman cannot be started: {error}") from error
+    patience = Patience(timeout_s)
     try:
-        output, errors = await asyncio.wait_for(process.communicate(), timeout_s)
+        async with patience.timeout(process.pid):
+            output, errors = await process.communicate()
     except TimeoutError:
-        raise ModelFailed(f"Podman did not finish within {timeout_s:g} s") from None
+        raise ModelFailed(f"Podman did not finish within {patience.limit_text}") from None
     finally:
         if process.returncode is None:
             with suppress(ProcessLookupError):

@@ -53,7 +53,9 @@ def why_old_podman() -> str:
     command = [find_program("podman") or "podman", "--version"]
     try:
         done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=VERSION_S)
-    except (OSError, subprocess.TimeoutExpired) as error:
+    except subprocess.TimeoutExpired:  # the machine may only be overloaded, and a trial waits longer
+        return ""
+    except OSError as error:
         return f"Podman does not start ({error}): install it again"
     version = re.search(rb"(\d+)\.(\d+)", done.stdout)
     if version and (int(version[1]), int(version[2])) < PODMAN_MIN:

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 from idunno.base import tasks
 from idunno.ipc.last_lines import LastLines
+from idunno.ipc.patience import Patience
 from idunno.ipc.spawn import ending
 from idunno.sandbox.child import fork_server
 from idunno.sandbox.child.launcher import PYTHON, Plan
@@ -58,7 +59,7 @@ class ForkServer:
         try:
             with await process.open_stderr() as stderr:
                 socket.send_fds(requests, [request], [stderr.fileno()])
-            async with asyncio.timeout(START_S):
+            async with Patience(START_S).timeout(server.pid):
                 pid = await _started(server)
         except BaseException:
             await self.aclose()  # its report would be taken for that of the next process

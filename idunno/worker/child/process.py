@@ -67,6 +67,7 @@ from idunno.ipc.control import (
 )
 from idunno.ipc.last_lines import LastLines, MaskedOutput
 from idunno.ipc.masking import Mask
+from idunno.ipc.patience import Patience
 from idunno.ipc.spawn import ending
 from idunno.jobs.datasets.pieces import Piece
 from idunno.models.hosted.devices import Gpu
@@ -90,7 +91,7 @@ from idunno.worker.stopping.stops import EXIT_S, ProcessStop
 log = logging.getLogger("idunno.worker")
 
 START_S: Final = 30.0
-"""Start timeout. Imports take 0.1 s from a warm page cache, 10 s or more from a cold SD card."""
+"""How long a start may make no progress."""
 LAST_LINES_S: Final = 0.1
 """Timeout for reading the last output of a process that has exited."""
 STACK_S: Final = 0.5
@@ -101,6 +102,8 @@ process killed, which costs seconds without responses."""
 CHECK_S: Final = 5.0
 """How often the process is checked for a hung request."""
 
+START: Final = "start"
+IMPORT: Final = "import its libraries"
 LOAD: Final = "load"
 
 A = TypeVar("A", bound=Response)
@@ -167,14 +170,14 @@ class ChildRunner:
         return self._transport.get_returncode()
 
     async def started(self) -> None:
-        """Raises ModelFailed when the process does not come up within START_S."""
-        response = await self._await_response("start", START_S, START_S)
+        """Raises ModelFailed when the process does not come up."""
+        response = await self._await_response(START, START_S, START_S)
         if not isinstance(response, Ready):
             await self._fail_protocol(f"its first message was {type(response).__name__}")
         self._step("ready")
 
     async def prepare(self, runtime: str, threads: int) -> None:
-        await self._call(Prepare(runtime, threads), Ready, "import its libraries", LOAD_S)
+        await self._call(Prepare(runtime, threads), Ready, IMPORT, LOAD_S)
 
     async def load(self, request: Load, role: ProcessRole, *, timeout_s: float) -> Loaded:
         self._model, self._version, self._is_standby = role.model, role.version, role.is_standby
@@ -458,11 +461,16 @@ class ChildRunner:
     async def _await_response(self, what: str, timeout_s: float, left_s: float, *, stoppable: bool = False) -> Response:
         """Return the next response. If this raises, the process is gone, or has stopped its work
         and is idle. `left_s`: what earlier turns have left of the timeout."""
+        patience = self._patience(what, timeout_s)
         try:
-            return await self._responses.read_within(left_s, lambda: self._requests_s)
+            if patience is None:
+                return await self._responses.read_within(left_s, lambda: self._requests_s)
+            async with patience.timeout(self.pid):
+                return await self._responses.read()
         except TimeoutError:
             await self._yield_to_stop()
-            slow = f"model {self._name} did not {what} within {timeout_s:g} s and was "
+            limit = f"{timeout_s:g} s" if patience is None else patience.limit_text
+            slow = f"model {self._name} did not {what} within {limit} and was "
             if stoppable and await self._try_stop(STOP_S):
                 raise ModelFailed(f"{slow}stopped") from None
             self._kill_with_stack()
@@ -487,6 +495,18 @@ class ChildRunner:
         except BaseException:
             self._abandon()
             raise
+
+    def _patience(self, what: str, timeout_s: float) -> Patience | None:
+        """The timeout for a step of the start; None for other work."""
+        if what in (START, IMPORT):
+            return Patience(timeout_s)
+        if what == LOAD:
+            return Patience(timeout_s, counts_cpu=True, on_excused=self._set_load_clock)
+        return None
+
+    def _set_load_clock(self, excused_s: float) -> None:
+        if self._channel is not None:
+            self._channel.activity.set_excused(excused_s)
 
     async def _try_stop(self, timeout_s: float) -> bool:
         """Ask the process to stop its task. Returns whether it did, and is idle."""

@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import re
 import sys
-import time
 from collections import deque
 from dataclasses import replace
 from functools import partial
@@ -71,15 +70,16 @@ class EngineRelay:
         """Raises ModelFailed."""
         told = ""
         while True:
+            left_s = deadline_s - timeouts.load_clock_s()
             try:
-                self._served = checked(self._relay, self._upstream, max(ASK_AGAIN_S, deadline_s - time.monotonic()))
+                self._served = checked(self._relay, self._upstream, max(ASK_AGAIN_S, left_s))
                 return
             except ModelFailed as error:
                 if not isinstance(error, MayBeLoading) and self._address in container.listening():
                     raise
                 reason = str(error)
             check_running(container, ASK_AGAIN_S)
-            if time.monotonic() >= deadline_s:
+            if timeouts.load_clock_s() >= deadline_s:
                 raise ModelFailed(f"{told or reason}; if it needs longer to load, {timeouts.advice('load_timeout')}")
             if reason != told:
                 sys.stderr.write(f"idunno: waiting for the engine: {reason}\n")

@@ -52,7 +52,7 @@ def load_container(setup: Setup, settings: Container, container: AppContainer) -
     files = RunFiles.in_folder(setup.folder)
     own_timeout_s = timeouts.settings.load_s or files.toml.load_timeout_s
     timeout_s = own_timeout_s or LOAD_S
-    deadline_s = time.monotonic() + max(timeout_s - REPORT_S, timeout_s / 2)
+    deadline_s = timeouts.load_clock_s() + max(timeout_s - REPORT_S, timeout_s / 2)
     # A download uses little CPU time, and so does a load on a GPU.
     is_patient = bool(own_timeout_s) or setup.has_effects or files.launch.engine is not None
     finding = _start(setup, settings, container).find_server(deadline_s, is_patient=is_patient)

@@ -6,11 +6,12 @@ server gets a synthetic row: it may not survive one.
 
 from __future__ import annotations
 
-import asyncio
 import re
+from concurrent.futures import wait
 from typing import Any, Final
 
 from idunno.base.errors import ModelFailed
+from idunno.runner.interface import timeouts
 from idunno.runtimes.web.common.responses import Response
 from idunno.runtimes.web.common.route import documented_fields, fetch, no_such_route
 from idunno.runtimes.web.common.running import RunningApp
@@ -54,7 +55,13 @@ def _seems_missing(options: Response, *, has_schema: bool) -> bool:
 
 def _ask(app: RunningApp, method: str, target: str, body: bytes = b"") -> Response:
     """The status is 0 if there is no response."""
+    deadline_s = timeouts.load_clock_s() + ASK_S
+    asking = app.begin(fetch(app, method, target, body))
+    while not asking.done() and (left_s := deadline_s - timeouts.load_clock_s()) > 0:
+        wait([asking], left_s)
+    if asking.cancel():
+        return Response()
     try:
-        return app.wait(asyncio.wait_for(fetch(app, method, target, body), ASK_S))
-    except (ModelFailed, TimeoutError):
+        return asking.result()
+    except ModelFailed:
         return Response()

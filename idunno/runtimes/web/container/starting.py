@@ -11,6 +11,7 @@ from typing import Final
 
 from idunno.base.errors import ModelFailed
 from idunno.models.hosted.web import WebRequest, path_and_query
+from idunno.runner.interface import timeouts
 from idunno.runner.interface.container import AppContainer
 from idunno.runtimes.web.container.app import exit_text
 from idunno.runtimes.web.container.connection import Address, Broken, Connection, connect
@@ -81,7 +82,8 @@ class Probe:
 
 
 class Quiet:
-    """Measures how long a container has neither computed nor changed its answers."""
+    """Measures how long a container has neither computed nor changed its answers. On the load's
+    clock, one that gets only a sliver of a core still computes."""
 
     def __init__(self, now_s: float) -> None:
         self._since_s = self._window_s = now_s
@@ -95,7 +97,7 @@ class Quiet:
             if cpu_s - self._cpu_s > BUSY_CORES * (now_s - self._window_s):
                 self._since_s = now_s
             self._window_s, self._cpu_s = now_s, cpu_s
-        return now_s - self._since_s
+        return max(0.0, now_s - self._since_s)  # the clock may have been set back
 
 
 def check_running(container: AppContainer, wait_s: float = 0) -> None:
@@ -123,11 +125,11 @@ class Startup:
         return self._probes[port]
 
     async def _find_port(self, deadline_s: float, is_patient: bool) -> int:
-        began_s = time.monotonic()
+        began_s = timeouts.load_clock_s()
         quiet = Quiet(began_s)
         while True:
             check_running(self._container)
-            answers, now_s = self._answers(), time.monotonic()
+            answers, now_s = self._answers(), timeouts.load_clock_s()
             quiet_s = quiet.seconds(answers, self._container.cpu_s(), now_s)
             is_late = now_s >= deadline_s  # some apps are never quiet
             if port := self._choice.choose(answers, max(quiet_s, UNLIKELY_S) if is_late else quiet_s):

@@ -14,6 +14,7 @@ class App:
     def __init__(self, monkeypatch, status_at):
         self.now, self.status_at = 0.0, status_at
         monkeypatch.setattr(path, "time", SimpleNamespace(monotonic=lambda: self.now, sleep=self.sleep))
+        monkeypatch.setattr(path.timeouts, "load_clock_s", lambda: self.now)
         monkeypatch.setattr(path, "wait", self.wait)
         self.health = path.HealthPath(self, "/health", ("a.test", "b.test"))
 
