@@ -21,7 +21,7 @@ class Container(msgspec.Struct, frozen=True, omit_defaults=True):
     command: tuple[str, ...] = ()  # it replaces ENTRYPOINT and CMD
     port: int = 0  # of `--port`; 0: the runner finds it
     exposed: tuple[int, ...] = ()  # the TCP ports of EXPOSE
-    port_variable: int = 0  # the image's own value of $PORT
+    port_variable: int = 0  # the image's own value of $PORT, or the port of a written Dockerfile's server
     framework: str = ""  # "Gradio" or "Streamlit": it has a page, whose sessions live in one process
     has_hub_cache: bool = False  # its build has downloaded a model of the Hugging Face Hub
     # These two are for the client of the next deploy.

@@ -17,7 +17,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.models.findings import Finding
 from idunno.models.hosted.containers import ARGUMENTS, CONTAINERS_SINCE, Container, own_architecture, subject_of
 from idunno.models.hosted.web import WEB
-from idunno.models.images.archive import SavedImage
+from idunno.models.images.image import SavedImage
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.files import made_file
 from idunno.models.kinds.folders import ENTRY
@@ -42,13 +42,14 @@ def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint
     config = image.config if image else expected_config(build)
     start = ContainerStart(config, build, options)
     settings = (plan.exported.container if plan.exported else None) or start.settings
+    expected_port = build.written.port if build and build.written else ""
     container = Container(
         image=image.id if image else "",
         architecture=image.architecture if image else own_architecture(),
         command=start.replacement,
         port=options.port,
         exposed=tuple(sorted(filter(None, map(_tcp_port, config.exposed_ports or ())))),
-        port_variable=_tcp_port(start.variables.get("PORT", "")),
+        port_variable=_tcp_port(start.variables.get("PORT", expected_port)),
         framework=start.session_framework(),
         has_hub_cache=image is not None and image.has_hub_cache,
         flags=recorded_flags(plan),
@@ -63,6 +64,7 @@ def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint
         container = replace(container, port=container.port or old.container.port)
         if not (options.command or options.arguments):
             container = replace(container, command=old.container.command, framework=old.container.framework)
+            container = replace(container, port_variable=old.container.port_variable)
             stored = old.start or Start()
             workers, differences = old.workers, stored_findings(stored.differences, stored.findings)
     if image is not None and not (start.command or container.command):

@@ -65,6 +65,11 @@ class Serving:
         return line.removeprefix("exec ")
 
     @property
+    def started(self) -> Recipe:
+        """The command, as the container runs it."""
+        return Recipe(joined(self.directory, "_"), "platform", self.command)
+
+    @property
     def places(self) -> list[str]:
         """The folders whose declarations concern the app, the nearest first."""
         return parents(self.modules[0] if self.modules else joined(self.directory, "_"))
@@ -82,7 +87,7 @@ def choose_serving(project: Project) -> Serving:
     origin = f", as {serving.recipe.source} says" if serving.recipe.source else "; `--command` changes that"
     project.notes.insert(0, f"it starts with `{redacted(serving.line)}`{origin}")
 
-    started = Recipe(joined(serving.directory, "_"), "platform", serving.command)
+    started = serving.started
     words = [word for step in steps_of(folder, started, options.variables) for word in step.words]
     commands = list(commands_of(folder, started, {**serving.recipe.env, **options.variables}))
     if "streamlit" in words:

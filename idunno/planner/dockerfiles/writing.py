@@ -23,6 +23,7 @@ from idunno.planner.dockerfiles.installing import READ_INDEX, installation, run_
 from idunno.planner.dockerfiles.layers import data_layers, other_names
 from idunno.planner.dockerfiles.listing import Listing, list_packages
 from idunno.planner.dockerfiles.manifests import manifest_of
+from idunno.planner.dockerfiles.ports import expected_port
 from idunno.planner.dockerfiles.project import Project
 from idunno.planner.dockerfiles.serving import Serving, choose_serving
 from idunno.planner.dockerfiles.syntax import APP, in_app
@@ -61,6 +62,8 @@ class WrittenDockerfile:
     serving: Serving
     in_fingerprint: tuple[str, str]
     """As in Installation."""
+    port: str
+    """Where its server is expected, or "". It is not in the text, which the fingerprint covers."""
 
     @property
     def portable_text(self) -> str:
@@ -124,6 +127,7 @@ def _written(project: Project) -> WrittenDockerfile:
         tuple(sorted(filter(None, access.hidden), key=len, reverse=True)),
         serving,
         packages.in_fingerprint,
+        expected_port(project, serving),
     )
 
 

@@ -22,6 +22,8 @@ READY, METRICS, SILENT, LOADING, OTHER = Answer
         (PortChoice(exposed=(80, 443)), {80: READY, 8000: READY}, 80, 2),
         (PortChoice(exposed=(80,), variable=81), {81: READY}, 81, 2),
         (PortChoice(), {5000: READY, 8000: METRICS, 40000: READY}, 5000, 2),
+        (PortChoice(variable=7860), {7860: READY}, 7860, 0),
+        (PortChoice(variable=7860), {8000: READY}, 8000, 2),
         (PortChoice(exposed=(80,)), {5000: READY}, 5000, 10),
         (PortChoice(), {9000: READY, 9001: SILENT}, 9000, 30),
         (PortChoice(earlier=9000), {9000: READY, 9001: READY}, 9000, 0),

@@ -167,3 +167,26 @@ def test_a_framework_with_sessions_is_recognised(command: str, code: str, expect
 def test_a_here_document_becomes_a_call_of_the_shell(step, script):
     around = "FROM a\nRUN b\nRUN --network=none {}\nCMD c\n".format
     assert without_here_documents(around(step)) == around(json.dumps(["/bin/sh", "-c", script]) if script else step)
+
+
+GRADIO = "import gradio\ndemo = gradio.Blocks()\ndemo.launch(%s)\n"
+STREAMLIT = "import streamlit as st\nst.title('a')\n"
+
+
+@pytest.mark.parametrize(
+    ("files", "port"),
+    [
+        ({"app.py": GRADIO % ""}, 7860),
+        ({"app.py": GRADIO % "server_port=9000"}, 9000),
+        ({"app.py": GRADIO % "", "Procfile": "web: python app.py"}, 7860),
+        ({"app.py": GRADIO % "", "Dockerfile": BASE + "CMD python app.py"}, 0),
+        ({"app.py": FLASK + GRADIO % "prevent_thread_lock=True" + "app.run(port=8000)"}, 0),
+        ({"app.py": STREAMLIT}, 0),  # its command has $PORT
+        ({"app.py": STREAMLIT, "Procfile": "web: streamlit run app.py"}, 8501),
+        ({"app.py": FLASK, "Procfile": "web: gunicorn app:app -b 0.0.0.0:9000"}, 9000),
+        ({"app.py": FLASK, "Procfile": "web: helper --port 9000 & gunicorn app:app"}, 0),
+    ],
+)
+def test_the_port_of_a_written_dockerfiles_server_is_expected(files, port):
+    container = version_of(files).run_files.launch.container
+    assert (container.port_variable, container.port) == (port, 0)
