@@ -1,37 +1,42 @@
-"""The bytes, time and memory that deploys of a large image cost, on three nodes.
+"""The time, memory and disk space that deploys of a large image cost, against Podman by hand.
 
-    python -m bench apps images [MEGABYTES [MEGABYTES]]
+    python -m bench apps images [--image torch|web] [--changes 9] [--port PORT]
 
-The first part measures deploys after a change of code, with an image of 1,000 MB by default. The
-second measures how much each of our processes grows at the first deploy of one of 3,000 MB.
+The image has MiniLM in PyTorch behind FastAPI, or with `web` only FastAPI. Its first deploy is
+compared with `podman save`, `podman load` into an empty store, and a start. A deploy after a change
+of one line is compared with `podman build` and a start. A deploy's time is that of the whole
+command, and a start lasts until the first response. Disk space is measured after each deploy.
 
-It needs what `scripts/test --containers` needs, and 23 GB of disk: 15 times the first image, and
-then 7 times the second. A deploy's time includes the start of the command and of the app, which is
-BusyBox's httpd, but not the build and the export. The baselines are a plain `podman load` of the
-same archive, and the memory after a deploy of a tiny image.
+The cluster has one node, since more would share the same cores and disk. It needs what
+`scripts/test --containers` needs, and about 10 GB of disk.
 """
 
 from __future__ import annotations
 
+import argparse
+import http.client
 import os
+import statistics
 import subprocess
 import sys
 import tempfile
 import time
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.cluster.harness import Cluster
-from tests.containers.engine import Engine, busybox_image
+from bench.support.neural_images import torch_image
+from tests.cluster.harness import Cluster, until
+from tests.containers.engine import CACHE, Engine, web_image, write_files
 
-CHANGES = 3
-SAMPLE_S = 0.2
+SAMPLE_S = 0.5
+TAG = "localhost/by-hand"
 DOCKERFILE = """FROM {base}
-COPY weights /weights
-COPY index.html /www/
-CMD ["httpd", "-f", "-p", "8000", "-h", "/www"]
+COPY main.py /
+CMD exec uvicorn main:app --port $PORT
 """
+LOAD = "import transformers\nmodel = transformers.AutoModel.from_pretrained('/weights')\n"
+APP = "import fastapi\napp = fastapi.FastAPI()\n"
 # The command, which at its end prints its peak memory in kB, and all bytes that it sent to nodes.
 MEASURED = """
 import atexit, runpy, sys
@@ -74,13 +79,14 @@ def note_peaks(pid, peaks_mb, kind="node"):
                 note_peaks(child, peaks_mb, "")
 
 
-def deploy(cluster, archive, workers):
-    words = [sys.executable, "-c", MEASURED, "deploy", "app", f"image:{archive}", "--workers", str(workers)]
+def deploy(cluster, variables, *source):
+    words = [sys.executable, "-c", MEASURED, "deploy", "app", *source, "--workers", "1"]
     nodes, peaks_mb = [cluster.pid(name) for name in cluster.names()], {}
-    os.sync()  # or the workers' sync would wait for the engine's files
+    variables = cluster.environment() | variables
+    os.sync()  # or the workers' sync would wait for the baseline's files
     began = time.monotonic()
     with tempfile.TemporaryFile("w+") as output:
-        command = subprocess.Popen(words, env=cluster.environment(), stdout=subprocess.DEVNULL, stderr=output)
+        command = subprocess.Popen(words, env=variables, stdout=subprocess.DEVNULL, stderr=output)
         while command.returncode is None:
             with suppress(subprocess.TimeoutExpired):
                 command.wait(SAMPLE_S)
@@ -94,24 +100,6 @@ def deploy(cluster, archive, workers):
 
 
 @contextmanager
-def new_project(megabytes):
-    with tempfile.TemporaryDirectory() as folder:
-        Path(folder, "Dockerfile").write_text(DOCKERFILE.format(base=busybox_image()))
-        with Path(folder, "weights").open("wb") as weights:
-            for _ in range(megabytes):
-                weights.write(os.urandom(10**6))
-        yield Path(folder)
-
-
-def change_and_export(engine, project, archive):
-    """Returns the times in words."""
-    (project / "index.html").write_text(os.urandom(5_000).hex())
-    build_s = timed(engine.podman, "build", "--quiet", "--pull-never", "--layers", "--tag", "large", project)
-    archive.unlink(missing_ok=True)
-    return f"build {build_s:.1f} s, export {timed(engine.save, 'large', archive):.1f} s"
-
-
-@contextmanager
 def new_engine():
     engine = Engine(Path(tempfile.mkdtemp(prefix="idunno-engine-")))
     try:
@@ -120,40 +108,98 @@ def new_engine():
         engine.remove()
 
 
-def measure_changes(megabytes, archive):
-    print(f"an image of {megabytes:,} MB on two workers")
-    with new_project(megabytes) as project, new_engine() as engine, new_engine() as plain, Cluster(3) as cluster:
-        for change in range(CHANGES + 1):
-            engine_times = change_and_export(engine, project, archive)
-            load_s = timed(plain.podman, "load", "--quiet", "--input", archive)
-            done = deploy(cluster, archive, workers=2)
-            print(
-                f"  {'changed code' if change else 'first deploy'}: {done.seconds:.1f} s, "
-                f"{done.sent_bytes / 1e6:,.3f} MB sent ({engine_times}, podman load {load_s:.1f} s)"
-            )
+def responds(port):
+    with suppress(ConnectionError), closing(http.client.HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
+        connection.request("GET", "/")
+        return connection.getresponse().status
 
 
-def deploy_once(cluster, megabytes, archive):
-    """The project and the engine's store go first, to save disk space."""
-    with new_project(megabytes) as project, new_engine() as engine:
-        change_and_export(engine, project, archive)
-    return deploy(cluster, archive, workers=1)
+def start_s(engine, port):
+    seconds = timed(engine.podman, "run", "--detach", "--env", f"PORT={port}", TAG)
+    seconds += timed(until, lambda: responds(port), "the app")
+    engine.podman("rm", "--all", "--force", "--time", "0")
+    return seconds
 
 
-def measure_memory(megabytes, archive):
-    with Cluster(3) as cluster:
-        tiny, large = deploy_once(cluster, 0, archive), deploy_once(cluster, megabytes, archive)
-    print(f"an image of {megabytes:,} MB on one worker: {large.seconds:.1f} s (a tiny one: {tiny.seconds:.1f} s)")
-    for kind, peak_mb in large.peaks_mb.items():
-        print(f"  {kind}: at most {peak_mb:.0f} MB, {peak_mb - tiny.peaks_mb.get(kind, 0):+.0f} MB")
+def build_s(engine, project):
+    change(project)
+    return timed(engine.podman, "build", "--quiet", "--pull-never", "--layers", "--tag", TAG, project)
 
 
-def main(changed_mb=1_000, largest_mb=None):
-    with tempfile.TemporaryDirectory() as folder:
-        archive = Path(folder, "saved.tar")
-        measure_changes(changed_mb, archive)
-        measure_memory(largest_mb or 3 * changed_mb, archive)
+def change(project):
+    with (project / "main.py").open("a") as code:
+        code.write(f"CHANGED = {time.time()}\n")
+
+
+def copy_by_hand(engine, port):
+    """The seconds of each step."""
+    with new_engine() as empty:
+        settings, archive = empty.folder / "storage.conf", empty.folder / "saved.tar"
+        settings.write_text(settings.read_text().replace(f'"{CACHE}/store"', ""))  # that has the base image
+        return {
+            "save": timed(engine.save, TAG, archive),
+            "load": timed(empty.podman, "load", "--quiet", "--input", archive),
+            "start": start_s(empty, port),
+        }
+
+
+def report(what, done, by_hand):
+    """Returns the ratio."""
+    ratio = done.seconds / sum(by_hand.values())
+    steps = " + ".join(f"{step} {seconds:.1f}" for step, seconds in by_hand.items())
+    print(f"{what}: {done.seconds:.1f} s, {ratio:.2f} of {steps} s; {done.sent_bytes / 1e6:,.3f} MB sent", flush=True)
+    return ratio
+
+
+def report_disk(cluster, engine, scratch):
+    (records,) = cluster.directory.glob("*/image-records")
+    until(lambda: len(list(records.iterdir())) == 1, "the removal of the former image")
+    node = records.parent
+    folders = {
+        "scratch": scratch,
+        "engine": engine.folder,
+        "worker's images": node / "containers",
+        "its cache": node / "cache",
+        "the store and the rest": cluster.directory,  # du counts each file once
+    }
+    lines = subprocess.run(["du", "-sk", *folders.values()], capture_output=True, text=True).stdout.splitlines()
+    sizes = [f"{name} {int(line.split()[0]) * 1024 / 1e6:,.1f}" for name, line in zip(folders, lines, strict=True)]
+    print("  MB on disk:", ", ".join(sizes))
+
+
+def measure(cluster, engine, project, scratch, changes):
+    port, variables = cluster.port + cluster.nodes, {**engine.variables, "TMPDIR": scratch}
+    build_s(engine, project)
+    engine.podman("run", "--rm", TAG, "sh", "-c", "tar -c /usr | wc -c")  # both sides find it in the page cache
+    by_hand = copy_by_hand(engine, port)
+    first = deploy(cluster, variables, f"image:{TAG}")
+    report("first deploy", first, by_hand)
+    print("  peak MB of memory:", ", ".join(f"{kind} {peak:.0f}" for kind, peak in first.peaks_mb.items()))
+    report_disk(cluster, engine, scratch)
+    ratios = []
+    for _ in range(changes):
+        by_hand = {"build": build_s(engine, project), "start": start_s(engine, port)}
+        engine.podman("rmi", TAG)
+        change(project)
+        ratios.append(report("changed code", deploy(cluster, variables, project, "--container"), by_hand))
+        report_disk(cluster, engine, scratch)
+    if ratios:
+        print(f"changed code, median: {statistics.median(ratios):.2f}")
+
+
+def main():
+    parser = argparse.ArgumentParser()
+    parser.add_argument("--image", choices=["torch", "web"], default="torch")
+    parser.add_argument("--changes", type=int, default=9)
+    parser.add_argument("--port", type=int)
+    options = parser.parse_args()
+    base, code = (torch_image(), LOAD + APP) if options.image == "torch" else (web_image(), APP)
+    cluster = Cluster(1)
+    cluster.port = options.port or cluster.port
+    with cluster, new_engine() as engine, tempfile.TemporaryDirectory() as folder:
+        project = write_files(Path(folder, "app"), {"Dockerfile": DOCKERFILE.format(base=base), "main.py": code})
+        measure(cluster, engine, project, tempfile.mkdtemp(dir=folder), options.changes)
 
 
 if __name__ == "__main__":
-    main(*map(int, sys.argv[1:]))
+    main()

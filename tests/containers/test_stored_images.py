@@ -12,7 +12,7 @@ import pytest
 
 import idunno
 from idunno.base.errors import InvalidArgument, PermissionDenied
-from idunno.models.images.archive import layer_pieces, opened, read_archive
+from idunno.models.images.archive import read_archive
 from idunno.models.images.config import LAYERS_MAX
 from tests.cluster.harness import Cluster, free_ports, until
 from tests.cluster.users import log_in
@@ -141,8 +141,8 @@ def test_a_container_does_not_run_on_executors(cluster, engine, tmp_path):
 
 def test_an_image_with_the_most_layers_runs(cluster, gateway, engine, busybox, tmp_path):
     base = read_archive(engine.save(busybox, tmp_path / "base.tar"))
-    with opened(base.path) as tar:
-        layers = [b"".join(layer_pieces(tar, layer)) for layer in base.layers]
+    with base.open() as reader:
+        layers = [b"".join(reader.pieces(layer)) for layer in base.layers]
     layers += [tar_of({"index.html": b"%d" % number}) for number in range(len(layers), LAYERS_MAX)]
     archive = OciArchive()
     image = archive.image(layers, config={"Cmd": ["httpd", "-f", "-p", "8000"]})

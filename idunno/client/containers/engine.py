@@ -30,7 +30,7 @@ SILENCE_S: Final = 3600.0
 _ANSWER: Final = "answer="
 """Marks the result of a query among the engine's warnings."""
 _PLATFORM_QUERIES: Final = {
-    PODMAN: (("info",), "{{.Host.OS}}/{{.Host.Arch}}"),
+    PODMAN: (("info",), "{{.Host.OS}}/{{.Host.Arch}} {{if not .Host.ServiceIsRemote}}{{.Store.GraphRoot}}{{end}}"),
     DOCKER: (("version",), "{{.Server.Os}}/{{.Server.Arch}}"),
 }
 _DOCKER_VARIABLES: Final = {"BUILDKIT_PROGRESS": "plain", "BUILDX_NO_DEFAULT_ATTESTATIONS": "1"}
@@ -96,6 +96,7 @@ class Engine:
 
     name: str
     platform: str  # its own, as in "linux/amd64"
+    store: str = ""  # the folder of its images, if it is a Podman on this machine
 
     async def image(self, reference: str) -> LocalImage | None:
         """None if it does not have the image. No registry is asked."""
@@ -109,6 +110,15 @@ class Engine:
         """The bytes of a local image, which Docker may count compressed; 0 if it does not say."""
         answer = _answer(await _query(self.name, ("image", "inspect", reference), "{{.Size}}"))
         return int(answer) if answer.isdecimal() else 0
+
+    async def layer_folders(self, reference: str) -> list[Path]:
+        """Where the overlay driver has the files of an image's layers."""
+        lines: list[str] = []
+        folders = 'split (print .GraphDriver.Data.UpperDir ":" .GraphDriver.Data.LowerDir) ":"'
+        template = "{{range .}}{{range " + folders + "}}" + _ANSWER + "{{println .}}{{end}}{{end}}"
+        words = [self.name, "image", "inspect", reference, "--format", template]
+        await run_command(words, Deadline(None, QUERY_S), lines.append)
+        return [Path(line.removeprefix(_ANSWER)) for line in lines if line.startswith(_ANSWER)]
 
     async def pull(self, reference: str, platform: str, deadline: Deadline, on_line: Callable[[str], None]) -> None:
         """A name that the engine cannot resolve means Docker Hub. Raises InvalidArgument."""
@@ -156,10 +166,10 @@ class Engine:
         await run_command([self.name, "build", "--help"], Deadline(None, QUERY_S), lines.append)
         return any(flag in line.split() for line in lines)
 
-    async def save(self, reference: str, archive: Path, deadline: Deadline) -> None:
-        """Raises InvalidArgument."""
-        outcome = await run_command([self.name, "save", "--output", str(archive), reference], deadline)
-        self.check(outcome, "could not export the image", f"check that it can write to {archive.parent.parent}")
+    async def save(self, reference: str, output: int, deadline: Deadline) -> None:
+        """Write the image's archive to a descriptor. Raises InvalidArgument."""
+        outcome = await run_command([self.name, "save", reference], deadline, output=output)
+        self.check(outcome, "could not export the image", "correct that, and run the command again")
 
     @asynccontextmanager
     async def building(self, project: str, deploy: str) -> AsyncIterator[BuiltImages]:
@@ -250,12 +260,13 @@ async def _probe(name: str) -> Engine:
         outcome = await _query(name, *_PLATFORM_QUERIES[name])
     except Unavailable:
         raise Unavailable(f"{name} does not answer within {QUERY_S:g} s") from None
-    if not (platform := _answer(outcome)):
+    platform, _, store = _answer(outcome).partition(" ")
+    if not platform:
         said = " ".join(line.removeprefix(_ANSWER) for line in outcome.lines)
         raise Unavailable(f"{name} has no running engine ({one_line(said, characters_max=300)})")
     if not platform.startswith("linux/"):
         raise Unavailable(f"{name} is set to containers for {platform}, not for Linux")
-    return Engine(name, platform)
+    return Engine(name, platform, store)
 
 
 async def _query(name: str, arguments: Sequence[str], template: str) -> Outcome:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import shutil
 import tempfile
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
@@ -13,12 +14,15 @@ from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.base.tasks import in_thread
 from idunno.base.text import one_line
 from idunno.client.connection.base import Deadline
-from idunno.client.containers.engine import PODMAN, SILENCE_S, Engine, find_engine
+from idunno.client.containers.engine import PODMAN, SILENCE_S, BuiltImages, Engine, find_engine
 from idunno.client.containers.podman_dockerfile import for_podman
+from idunno.client.containers.podman_store import read_store
 from idunno.client.containers.progress import Progress
+from idunno.client.containers.saving import save_new
 from idunno.client.containers.scratch import remove_abandoned
-from idunno.models.images.archive import SavedImage, read_archive
+from idunno.models.images.archive import read_archive
 from idunno.models.images.config import check_size, slow_transfer_s
+from idunno.models.images.image import KnownLayers, SavedImage
 from idunno.models.kinds import size_text
 from idunno.planner.builds.build import Build
 from idunno.planner.builds.plans import ContainerPlan
@@ -40,14 +44,16 @@ class ImageMaker:
     progress: Progress
     deadline: Callable[[float], Deadline]  # it takes the default
     check_architecture: Callable[[str], Awaitable[None]]  # it raises if no worker runs such an image
+    known: KnownLayers = field(default_factory=dict)
 
-    async def make(self, plan: ContainerPlan) -> MadeImage:
+    async def make(self, plan: ContainerPlan, kept: AsyncExitStack) -> MadeImage:
+        """A built image keeps a tag of its own as long as `kept`, so no other deploy removes it."""
         if plan.archive is not None:
             with self.progress.phase(f"checking {plan.archive}"):
-                image = await in_thread(read_archive, plan.archive, self.architecture)
+                image = await in_thread(read_archive, plan.archive, self.architecture, self.known)
             made = MadeImage(image, archive_fingerprint(plan, image))
         else:
-            made = await self._with_engine(await find_engine(), plan)
+            made = await self._with_engine(await find_engine(), plan, kept)
         await self.check_architecture(linux_architecture(f"{made.image.os}/{made.image.architecture}"))
         return made
 
@@ -55,34 +61,33 @@ class ImageMaker:
     def _platform(self) -> str:
         return f"linux/{self.architecture}"
 
-    async def _with_engine(self, engine: Engine, plan: ContainerPlan) -> MadeImage:
+    async def _with_engine(self, engine: Engine, plan: ContainerPlan, kept: AsyncExitStack) -> MadeImage:
         killed = await in_thread(remove_abandoned)
-        try:
-            if plan.build is None:
-                return await self._pulled(engine, plan.reference)
-            return await self._built(engine, plan.build, plan.options.model)
-        finally:
-            await engine.forget(killed)  # last, since their cached steps may serve this build
+        kept.push_async_callback(engine.forget, killed)  # last, since their cached steps may serve this build
+        if plan.build is None:
+            return await self._pulled(engine, plan.reference)
+        project = f"{plan.options.model}.{plan.build.context.root.resolve().name}"
+        built = await kept.enter_async_context(engine.building(project, self.scratch.name))
+        return await self._built(engine, plan.build, built)
 
-    async def _built(self, engine: Engine, build: Build, model: str) -> MadeImage:
+    async def _built(self, engine: Engine, build: Build, built: BuiltImages) -> MadeImage:
         what = f"building the image with {engine.name}"
         if engine.platform != self._platform:
             what += f", for the workers' {self._platform}, which it emulates slowly"
-        async with engine.building(f"{model}.{build.context.root.resolve().name}", self.scratch.name) as built:
-            with (
-                self.progress.phase(what, build.masked) as on_line,
-                tempfile.TemporaryDirectory(dir=self.scratch) as inputs,
-            ):
-                fingerprint = await in_thread(build.digest)
-                arguments = await in_thread(build.prepare, Path(inputs))
-                if engine.name == PODMAN:
-                    await in_thread(_adapt_to_podman, Path(inputs, "Dockerfile"), build)
-                try:
-                    await engine.build(built, arguments, self._platform, self.deadline(SILENCE_S), on_line)
-                except IdunnoError as error:
-                    _explain(error, build, inputs)
-                    raise
-            return MadeImage(await self._saved(engine, built.tag), fingerprint)
+        with (
+            self.progress.phase(what, build.masked) as on_line,
+            tempfile.TemporaryDirectory(dir=self.scratch) as inputs,
+        ):
+            fingerprint = await in_thread(build.digest)
+            arguments = await in_thread(build.prepare, Path(inputs))
+            if engine.name == PODMAN:
+                await in_thread(_adapt_to_podman, Path(inputs, "Dockerfile"), build)
+            try:
+                await engine.build(built, arguments, self._platform, self.deadline(SILENCE_S), on_line)
+            except IdunnoError as error:
+                _explain(error, build, inputs)
+                raise
+        return MadeImage(await self._read(engine, built.tag), fingerprint)
 
     async def _pulled(self, engine: Engine, reference: str) -> MadeImage:
         """As under `podman run`, an image on this machine wins. A pull would take away its tag."""
@@ -97,23 +102,31 @@ class ImageMaker:
             if (local := await engine.image(reference)) is None:
                 raise InvalidArgument(f"{engine.name} has no image {reference} after the pull: give its whole name")
         # Only the archive shows the platforms. Docker's containerd store reports its own, or none.
-        image = await self._saved(engine, local.reference)
+        image = await self._read(engine, local.reference)
         if image.architecture != self.architecture:
             pull = f"`{engine.name} pull --platform {self._platform} {reference}`"
             self.progress.inform(f"for the workers' variant, run {pull}")
         return MadeImage(image, local.id)
 
+    async def _read(self, engine: Engine, reference: str) -> SavedImage:
+        if engine.store and (local := await engine.image(reference)):
+            folders = await engine.layer_folders(reference)
+            if image := await in_thread(read_store, Path(engine.store), local.id, folders, self.known):
+                return image
+        return await self._saved(engine, reference)
+
     async def _saved(self, engine: Engine, reference: str) -> SavedImage:
         archive, size = self.scratch / "image.tar", await engine.size(reference)
         check_size(size)
-        if (free := (await in_thread(shutil.disk_usage, self.scratch)).free) < size:
+        needed = size - sum(layer.size for layer in self.known.values())
+        if (free := (await in_thread(shutil.disk_usage, self.scratch)).free) < needed:
             raise InvalidArgument(
-                f"exporting the image needs {size_text(size)} in {self.scratch.parent}, which has {size_text(free)} "
+                f"exporting the image needs {size_text(needed)} in {self.scratch.parent}, which has {size_text(free)} "
                 "free: free some disk space, or set TMPDIR to a larger disk"
             )
         with self.progress.phase("exporting the image"):
-            await engine.save(reference, archive, self.deadline(SILENCE_S + slow_transfer_s(size)))
-            return await in_thread(read_archive, archive, self.architecture)
+            await save_new(engine, reference, archive, self.known, self.deadline(SILENCE_S + slow_transfer_s(size)))
+            return await in_thread(read_archive, archive, self.architecture, self.known)
 
 
 def archive_fingerprint(plan: ContainerPlan, image: SavedImage) -> str:

@@ -47,22 +47,25 @@ async def run_command(
     on_line: Callable[[str], None] | None = None,
     variables: Mapping[str, str] | None = None,
     source: Path | None = None,
+    output: int | None = None,
 ) -> Outcome:
     """Each line renews a default deadline. The command ends with this call, also if that is
-    cancelled. `source`: its input. Raises Unavailable at the deadline, and OSError."""
+    cancelled. `source`: its input. `output`: a descriptor for its standard output. Raises
+    Unavailable at the deadline, and OSError."""
     with open(source or os.devnull, "rb") as given:  # noqa: ASYNC230
         process = await asyncio.create_subprocess_exec(
             *words,
             stdin=given,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
+            stdout=subprocess.PIPE if output is None else output,
+            stderr=subprocess.STDOUT if output is None else subprocess.PIPE,
             env={**without_login(), **(variables or {})},
             start_new_session=True,  # so that one signal reaches its helpers too
         )
-    assert process.stdout is not None
+    printed = process.stdout or process.stderr
+    assert printed is not None
     lines = deque[str](maxlen=LINES_KEPT)
     try:
-        async for line in _lines(process.stdout, deadline):
+        async for line in _lines(printed, deadline):
             lines.append(line)
             if on_line is not None:
                 on_line(line)

@@ -15,10 +15,13 @@ from idunno.client.connection.base import Base
 from idunno.client.containers.images import ImageMaker
 from idunno.client.containers.progress import Progress
 from idunno.client.containers.scratch import scratch_folder
-from idunno.client.deploy.container_choice import remembered_note
+from idunno.client.deploy.container_choice import path_of, remembered_note
 from idunno.client.deploy.dropping import announce_dropped, find_dropped
 from idunno.client.deploy.env_files import secrets_set_by
 from idunno.client.deploy.request import DeployRequest, Listener
+from idunno.client.fetching.planning import export_at
+from idunno.client.fetching.stored import has_fetched
+from idunno.client.serving.image_files import known_layers
 from idunno.client.serving.stored import serving_version
 from idunno.client.sources.provenance import Resolved, fingerprint_of_files
 from idunno.features.machines import client as machines
@@ -27,6 +30,7 @@ from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.web import WEB
 from idunno.models.images.config import LARGE_IMAGE_BYTES, LARGE_IMAGES_SINCE
+from idunno.models.images.image import KnownLayers
 from idunno.models.kinds import FoundModel, size_text
 from idunno.models.kinds.files import made_file
 from idunno.models.kinds.folders import ENTRY
@@ -80,7 +84,7 @@ async def find_container(
     listener: Listener,
     copies: AsyncExitStack,
 ) -> tuple[FoundModel, str, list[Dropped], Build | None]:
-    """The version, whose archive lasts as long as `copies`, its fingerprint, the omitted options
+    """The version, whose image lasts as long as `copies`, its fingerprint, the omitted options
     that the listener has heard of, and its build."""
     plan = await in_thread(in_this_survey(container_plan), resolved.path, request, expected)
     if plan.options.choices:
@@ -104,7 +108,9 @@ async def find_container(
         listener.inform(text)
     scratch = copies.enter_context(scratch_folder())
     progress = Progress(listener.inform, listener.building)
-    made = await ImageMaker(architecture, scratch, progress, client._deadline, check_architecture).make(plan)
+    known = await _unneeded_layers(client, request)
+    maker = ImageMaker(architecture, scratch, progress, client._deadline, check_architecture, known)
+    made = await maker.make(plan, copies)
     if made.image.size > LARGE_IMAGE_BYTES:
         await client._check_upgraded(LARGE_IMAGES_SINCE, f"an image of more than {LARGE_IMAGE_BYTES / 1e9:g} GB")
     has_cuda = any(line.startswith("CUDA_VERSION=") for line in made.image.config.env or ())
@@ -112,6 +118,14 @@ async def find_container(
         listener.inform("the image has CUDA, but gets no GPU: if it needs one, an admin deploys it with `--device gpu`")
     found = await in_thread(container_version, plan, made.image, made.fingerprint)
     return found, await in_thread(version_fingerprint, plan, made.fingerprint), dropped, plan.build
+
+
+async def _unneeded_layers(client: Base, request: DeployRequest) -> KnownLayers:
+    """None for a version with fetched files, whose place depends on the paths in all layers."""
+    serving = await serving_version(client, request.model)
+    if request.project.fetches or has_fetched(serving) or export_at(path_of(request)):
+        return {}
+    return await known_layers(client, serving)
 
 
 async def _dropped_flags(client: Base, plan: ContainerPlan, request: DeployRequest) -> list[Dropped]:

@@ -25,7 +25,7 @@ from idunno.client.fetching.warming import within
 from idunno.models.fetched.archives import Added, Archive, write_archive
 from idunno.models.fetched.layers import LayerPaths, digests_of
 from idunno.models.hosted.downloads import offline_variables
-from idunno.models.images.archive import SavedImage, layer_pieces, opened
+from idunno.models.images.image import SavedImage
 from idunno.planner.starts.shell import assignments
 from idunno.runtimes.web.container.ports import PortChoice, port_variable
 
@@ -201,10 +201,10 @@ def _retagged(image: SavedImage, tag: str, scratch: Path) -> Path:
     manifest = [{"Config": "config.json", "RepoTags": [tag], "Layers": layers}]
     (scratch / "config.json").write_bytes(image.config_bytes)
     (scratch / "manifest.json").write_text(json.dumps(manifest))
-    with opened(image.path) as tar:
-        for layer in sorted(image.layers):
+    with image.open() as reader:
+        for layer in image.layers:
             with (scratch / f"{layer.digest}.layer").open("wb") as output:
-                output.writelines(layer_pieces(tar, layer))
+                output.writelines(reader.pieces(layer))
     files = [scratch / name for name in {"config.json", "manifest.json", *layers}]
     archive = write_archive([Added(file.name, file, file.stat().st_size) for file in files], scratch)
     for file in files:

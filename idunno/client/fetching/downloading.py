@@ -32,7 +32,7 @@ from idunno.models.fetched.staleness import app_files
 from idunno.models.fetched.warm import PAGE
 from idunno.models.findings import Finding
 from idunno.models.hosted.downloads import is_download
-from idunno.models.images.archive import SavedImage
+from idunno.models.images.image import SavedImage
 from idunno.models.timeouts import LOAD_S
 
 

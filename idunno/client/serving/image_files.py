@@ -3,23 +3,48 @@
 from __future__ import annotations
 
 import io
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import closing
 from functools import partial
-from typing import IO
 
+import msgspec
+
+from idunno.base.errors import IdunnoError
 from idunno.base.tasks import in_thread
 from idunno.client.connection.base import TRANSFER_S, Base, new_request
-from idunno.client.files.files import discard, put_file
+from idunno.client.files.files import discard, put_file, read_file
 from idunno.client.files.transfer import Progress, Tally, several
 from idunno.coordinator.state_machine.schema.names import private_directory
-from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX
-from idunno.models.images.archive import Layer, SavedImage, layer_pieces, opened
+from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX
 from idunno.models.images.config import slow_transfer_s
-from idunno.models.images.paths import config_path, layer_path
+from idunno.models.images.image import KnownLayers, Layer, SavedImage
+from idunno.models.images.paths import LAYER_LIST_PATH, config_path, layer_path
 from idunno.models.kinds import size_text
+from idunno.scheduler.api.applications import StoredModel
 from idunno.scheduler.api.calls import FileVersion
 from idunno.sdfs.client.upload import Source
 from idunno.sdfs.core.api import REUSE, Reuse
+
+
+async def known_layers(client: Base, serving: StoredModel | None) -> KnownLayers:
+    """Those of the serving version that an upload will reuse: the caller has stored them, they are
+    not small files, and their blocks have copies."""
+    if serving is None or serving.other_authors != []:
+        return {}
+    files = {file.path: file for file in serving.private_files}
+
+    async def is_stored(path: str) -> bool:
+        return path in files and (await client.file_client.where(files[path].name)).copies_found > 0
+
+    try:
+        if not await is_stored(LAYER_LIST_PATH):
+            return {}
+        file = files[LAYER_LIST_PATH]
+        listed = await read_file(client, file.name, client._deadline(), file.version)
+        layers = [one for one in msgspec.json.decode(listed, type=list[Layer]) if one.size > SMALL_BYTES_MAX]
+        return {layer.digest: layer for layer in layers if await is_stored(layer_path(layer.digest))}
+    except (IdunnoError, msgspec.MsgspecError):  # this deploy replaces files that are lost
+        return {}
 
 
 class ImageUpload:
@@ -29,8 +54,11 @@ class ImageUpload:
     def __init__(self, client: Base, model: str, request: str, image: SavedImage) -> None:
         self._client, self._image = client, image
         self._folder = f"{private_directory(model)}{request}/"
-        self._layers = {self._folder + layer_path(layer.digest): layer for layer in sorted(image.layers)}
-        self._config_name = self._folder + config_path(image.id)
+        self._layers = {self._folder + layer_path(layer.digest): layer for layer in image.layers}
+        self._documents = {
+            self._folder + config_path(image.id): image.config_bytes,
+            self._folder + LAYER_LIST_PATH: msgspec.json.encode(image.layers),
+        }
 
     async def store(self, inform: Callable[[str], None], progress: Progress | None) -> list[FileVersion]:
         """Send what this user has not stored yet. After an error, call `discard`."""
@@ -38,19 +66,20 @@ class ImageUpload:
         reused = (await client._call(REUSE, Reuse(list(self._layers)))).files
         versions = {file.name: file.version for file in reused}
         reused_bytes = sum(file.size for file in reused)
-        with opened(self._image.path) as tar:
+        with self._image.open() as reader:
             sizes = {name: layer.size for name, layer in self._layers.items() if name not in versions}
             inform(self._summary(sizes, reused_bytes))
             tally = Tally(progress, sum(sizes.values()))
             for name, size in sizes.items():
-                versions[name] = await self._put_layer(tar, name, size, tally.part())
-        config = io.BytesIO(self._image.config_bytes)
-        stored = await put_file(client, config, self._config_name, deadline=client._deadline(), system=True)
-        versions[stored.name] = stored.version
+                with closing(reader.pieces(self._layers[name])) as pieces:
+                    versions[name] = await self._put_layer(pieces, name, size, tally.part())
+        for name, content in self._documents.items():
+            stored = await put_file(client, io.BytesIO(content), name, deadline=client._deadline(), system=True)
+            versions[name] = stored.version
         return [FileVersion(name.removeprefix(self._folder), name, version) for name, version in versions.items()]
 
     async def discard(self) -> None:
-        await several((0, partial(discard, self._client, name)) for name in (*self._layers, self._config_name))
+        await several((0, partial(discard, self._client, name)) for name in (*self._layers, *self._documents))
 
     def _summary(self, sizes: dict[str, int], reused_bytes: int) -> str:
         new_bytes = sum(sizes.values())
@@ -59,10 +88,10 @@ class ImageUpload:
             return f"{image}: the cluster has all of its layers"
         return f"{image}: sending {len(sizes)} of {len(self._layers)} layers ({size_text(new_bytes)})"
 
-    async def _put_layer(self, tar: IO[bytes], name: str, size: int, progress: Progress | None) -> int:
+    async def _put_layer(self, pieces: Iterator[bytes], name: str, size: int, progress: Progress | None) -> int:
         """Returns the file's version."""
         response = await self._client.file_client.put(
-            _source_of(tar, self._layers[name]),
+            _source_of(pieces),
             name,
             size=size,
             progress=progress,
@@ -73,11 +102,15 @@ class ImageUpload:
         return response.version
 
 
-def _source_of(tar: IO[bytes], layer: Layer) -> Source:
-    """A put asks for whole blocks, and only a layer's last piece is shorter."""
-    pieces = layer_pieces(tar, layer, BLOCK_BYTES_MAX)
+def _source_of(pieces: Iterator[bytes]) -> Source:
+    rest = b""
 
-    async def read(length: int) -> bytes:
-        return await in_thread(lambda: next(pieces, b""))
+    def read(length: int) -> bytes:
+        nonlocal rest
+        taken = []
+        while length and (piece := rest or next(pieces, b"")):
+            taken.append(piece[:length])
+            rest, length = piece[length:], length - len(taken[-1])
+        return b"".join(taken)
 
-    return read
+    return partial(in_thread, read)

@@ -18,8 +18,8 @@ from idunno.models.fetched.archives import Added, Archive, write_archive
 from idunno.models.fetched.fitting import Misfit
 from idunno.models.fetched.record import Index
 from idunno.models.fetched.selection import folders_above, is_within
-from idunno.models.images.archive import SavedImage, layer_headers, opened
 from idunno.models.images.config import ImageConfig, check_size, decode
+from idunno.models.images.image import SavedImage
 
 CODE_BYTES_MAX: Final = 50 * 10**6
 """The last layers count as code, up to this size in all."""
@@ -41,10 +41,10 @@ class LayerPaths:
 def read_paths(image: SavedImage) -> list[LayerPaths]:
     """Of each layer, from the lowest up. Raises InvalidArgument, OSError."""
     by_digest, count = {}, 0
-    with opened(image.path) as tar:
-        for layer in sorted(image.layers):
+    with image.open() as reader:
+        for layer in image.layers:
             paths = by_digest[layer.digest] = LayerPaths()
-            for header in layer_headers(tar, layer):
+            for header in reader.headers(layer) if layer.size else ():
                 if (count := count + 1) > PATHS_MAX:
                     raise InvalidArgument(f"the image has more than {PATHS_MAX:,} files: make it smaller")
                 path = normal_path(header.name)

@@ -6,67 +6,83 @@ import gzip
 import hashlib
 import re
 import tarfile
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import IO, Final, NamedTuple, cast
+from typing import IO, Final, cast
+
+from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.tasks import stop_if_cancelled
 from idunno.models.hosted.containers import own_architecture
-from idunno.models.images.config import RunConfig, check_layer_size, check_size, damaged
-from idunno.models.images.manifests import Listed, choose_image
+from idunno.models.images.config import check_layer_size, check_size, damaged
+from idunno.models.images.image import HUB_FOLDER, PIECE_BYTES, KnownLayers, Layer, SavedImage
+from idunno.models.images.manifests import choose_image, digest_in
 from idunno.models.images.tar_files import Contents, Member, MemberReader, open_tar, reporting_damage
 
-PIECE_BYTES: Final = 1024 * 1024
-_HUB_FOLDER: Final = re.compile(rb"models--[\w.-]+/\0")
-"""A model's folder in the cache of the Hugging Face Hub, as a tar header names it."""
+_HUB_FOLDER: Final = re.compile(HUB_FOLDER + b"\0")
 
 
-class Layer(NamedTuple):
-    """A layer in an archive. Layers sort by their position in it."""
-
-    member: Member
-    digest: str  # the SHA-256 of its uncompressed content, in hex
-    size: int = 0  # of that content, once it is verified
+def read_archive(path: Path, architecture: str = "", known: KnownLayers | None = None) -> SavedImage:
+    """The image in the file, whose layers are verified unless they are known. `architecture` only
+    chooses among several platforms; by default it is this machine's. Raises InvalidArgument,
+    OSError."""
+    with _opened(path) as tar:
+        contents = Contents(tar)
+        image = choose_image(contents, architecture or own_architecture())
+        names = dict(zip(image.config.layers(), image.layers, strict=True))
+        members = {digest: _checked(contents.member(name)) for digest, name in names.items()}
+        layers = []
+        for digest in sorted(members, key=members.__getitem__):
+            layer = known[digest] if known and digest in known else _verified(tar, members[digest], digest)
+            layers.append(replace(layer, blob=digest_in(names[digest])))
+            check_size(sum(one.size for one in layers))
+    return SavedImage.of(image.config_bytes, layers, partial(_reader, path, members))
 
 
 @dataclass(frozen=True, slots=True)
-class SavedImage:
-    """An image in an archive, which must exist until the layers are stored."""
+class _ArchiveReader:
+    """The LayerReader of an archive."""
 
-    path: Path
-    id: str  # the SHA-256 of `config_bytes`, in hex
-    architecture: str
-    os: str
-    config: RunConfig = field(repr=False)
-    config_bytes: bytes = field(repr=False)
-    layers: tuple[Layer, ...]  # from the lowest up; a repeated one is listed once
-    has_hub_cache: bool = False
+    tar: IO[bytes]
+    members: Mapping[str, Member]  # by the layer's digest
 
-    @property
-    def size(self) -> int:
-        """The bytes of its layers, uncompressed."""
-        return sum(layer.size for layer in self.layers)
+    def _member(self, layer: Layer) -> Member:
+        member = self.members[layer.digest]
+        if layer.size and not member.size:
+            raise InvalidArgument(
+                f"layer {layer.digest[:12]} was not exported, and the serving version has changed since: deploy again"
+            )
+        return member
 
+    def pieces(self, layer: Layer) -> Generator[bytes]:
+        return _pieces(self.tar, self._member(layer), layer.digest)
 
-def read_archive(path: Path, architecture: str = "") -> SavedImage:
-    """The image in the file, which is read to its end to verify it. `architecture` only chooses
-    among several platforms; by default it is this machine's. Raises InvalidArgument, OSError."""
-    with opened(path) as tar:
-        contents = Contents(tar)
-        image = choose_image(contents, architecture or own_architecture())
-        layers, has_hub_cache = _verified_layers(tar, contents, image)
-    config, image_id = image.config, hashlib.sha256(image.config_bytes).hexdigest()
-    run_config = config.config or RunConfig()
-    return SavedImage(
-        path, image_id, config.architecture, config.os, run_config, image.config_bytes, layers, has_hub_cache
-    )
+    def headers(self, layer: Layer) -> Iterator[tarfile.TarInfo]:
+        member = self._member(layer)
+        with reporting_damage(), _decompressed(self.tar, member) as content:
+            if member.compression:
+                headers = tarfile.open(fileobj=content, mode="r|", encoding="utf-8")  # noqa: SIM115
+            else:  # it seeks past the contents
+                headers = tarfile.TarFile(fileobj=self.tar, encoding="utf-8")
+            for header in headers:
+                stop_if_cancelled()
+                if not member.compression and header.offset >= member.offset + member.size:
+                    return  # the layer has no end marker
+                yield header
 
 
 @contextmanager
-def opened(path: Path) -> Iterator[IO[bytes]]:
+def _reader(path: Path, members: Mapping[str, Member]) -> Iterator[_ArchiveReader]:
+    with _opened(path) as tar:
+        yield _ArchiveReader(tar, members)
+
+
+@contextmanager
+def _opened(path: Path) -> Iterator[IO[bytes]]:
     """As `open_tar`, with the file's name in each refusal."""
     try:
         with open_tar(path) as tar:
@@ -75,53 +91,33 @@ def opened(path: Path) -> Iterator[IO[bytes]]:
         raise InvalidArgument(f"{path}: {error}") from None
 
 
-def layer_pieces(tar: IO[bytes], layer: Layer, piece_bytes: int = PIECE_BYTES) -> Iterator[bytes]:
-    """The uncompressed content. If it does not match the digest, InvalidArgument is raised in place
-    of its end, so a put of it is never committed."""
+def _pieces(tar: IO[bytes], member: Member, digest: str) -> Generator[bytes]:
     hasher = hashlib.sha256()
-    with reporting_damage(), _decompressed(tar, layer.member) as content:
-        while piece := _read(content, piece_bytes):
+    with reporting_damage(), _decompressed(tar, member) as content:
+        while piece := _read(content, PIECE_BYTES):
             stop_if_cancelled()
             hasher.update(piece)
             yield piece
-    if hasher.hexdigest() != layer.digest:
-        raise damaged(f"layer {layer.digest[:12]} does not match its digest")
+    if hasher.hexdigest() != digest:
+        raise damaged(f"layer {digest[:12]} does not match its digest")
 
 
-def layer_headers(tar: IO[bytes], layer: Layer) -> Iterator[tarfile.TarInfo]:
-    """Those of the files in it. Raises InvalidArgument, OSError."""
-    if not layer.member.size:
-        return
-    with reporting_damage(), _decompressed(tar, layer.member) as content:
-        if layer.member.compression:
-            members = tarfile.open(fileobj=content, mode="r|", encoding="utf-8")  # noqa: SIM115
-        else:  # it seeks past the contents
-            members = tarfile.TarFile(fileobj=tar, encoding="utf-8")
-        for header in members:
-            stop_if_cancelled()
-            if not layer.member.compression and header.offset >= layer.member.offset + layer.member.size:
-                return  # the layer has no end marker
-            yield header
+def _checked(member: Member) -> Member:
+    check_layer_size(member.size)  # before minutes of hashing
+    if member.compression not in ("", "gzip", "zstd"):
+        raise InvalidArgument(
+            f"a layer is compressed with {member.compression}: load the image into Podman, and save it again"
+        )
+    return member
 
 
-def _verified_layers(tar: IO[bytes], contents: Contents, image: Listed) -> tuple[tuple[Layer, ...], bool]:
-    """Also returns `has_hub_cache`, which would otherwise cost a pass of its own."""
-    names = dict(zip(image.config.layers(), image.layers, strict=True))
-    layers = tuple(Layer(contents.member(name), digest) for digest, name in names.items())
-    for layer in layers:
-        check_layer_size(layer.member.size)  # before minutes of hashing
-        if layer.member.compression not in ("", "gzip", "zstd"):
-            raise InvalidArgument(
-                f"a layer is compressed with {layer.member.compression}: load the image into Podman, and save it again"
-            )
-    sizes, has_hub_cache = dict.fromkeys(layers, 0), False
-    for layer in sorted(layers):
-        for piece in layer_pieces(tar, layer):
-            sizes[layer] += len(piece)
-            check_layer_size(sizes[layer])
-            check_size(sum(sizes.values()))
-            has_hub_cache |= b"/models--" in piece and bool(_HUB_FOLDER.search(piece))
-    return tuple(layer._replace(size=size) for layer, size in sizes.items()), has_hub_cache
+def _verified(tar: IO[bytes], member: Member, digest: str) -> Layer:
+    size, has_hub_cache = 0, False
+    for piece in _pieces(tar, member, digest):
+        size += len(piece)
+        check_layer_size(size)
+        has_hub_cache |= b"/models--" in piece and bool(_HUB_FOLDER.search(piece))
+    return Layer(digest, size, has_hub_cache)
 
 
 def _decompressed(tar: IO[bytes], member: Member) -> IO[bytes]:

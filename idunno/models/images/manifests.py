@@ -58,7 +58,7 @@ class _DockerEntry(msgspec.Struct, rename="pascal"):
 
 def digest_in(name: str) -> str:
     """The SHA-256 after which a member is named; "" if it has another name."""
-    match = re.fullmatch(r"(?:blobs/sha256/|sha256:)?([0-9a-f]{64})(?:\.json|\.tar\.gz)?", name)
+    match = re.fullmatch(r"(?:blobs/sha256/|sha256:)?([0-9a-f]{64})(?:\.json|\.tar|\.tar\.gz)?", name)
     return match[1] if match else ""
 
 

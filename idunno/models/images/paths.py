@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 IMAGE_FOLDER: Final = ".idunno-image/"
+LAYER_LIST_PATH: Final = f"{IMAGE_FOLDER}layers"
+"""Only clients read it. Versions from before 0.7.0 have none."""
 
 
 def config_path(image: str) -> str:

@@ -32,7 +32,7 @@ from idunno.models.kinds.unknown import NoSingleModel, incomplete, refusal, unsu
 
 if TYPE_CHECKING:
     from idunno.models.fetched.archives import FetchedFiles
-    from idunno.models.images.archive import SavedImage
+    from idunno.models.images.image import SavedImage
 
 GROUP: Final = "idunno.kinds"
 WITHOUT_CODE: Final = frozenset(("xgboost", "lightgbm", "catboost", "onnx", "sparkml"))

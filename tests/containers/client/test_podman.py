@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import AsyncExitStack
 from unittest.mock import AsyncMock
 
 import pytest
@@ -26,10 +27,15 @@ def make(path, architecture="", **arguments):
     plan = container_plan(
         path, DeployRequest("made", path, project=ProjectOptions(build_args=as_build_args(arguments)))
     )
+
+    async def made_by(maker):
+        async with AsyncExitStack() as kept:
+            return await maker.make(plan, kept)
+
     with scratch_folder() as scratch:
         architecture = architecture or own_architecture()
         maker = ImageMaker(architecture, scratch, Progress(print), lambda seconds: Deadline(None, seconds), AsyncMock())
-        return asyncio.run(maker.make(plan)).image
+        return asyncio.run(made_by(maker)).image
 
 
 @pytest.fixture

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import tempfile
+from contextlib import AsyncExitStack
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -117,17 +118,17 @@ async def test_a_crash_under_emulation_leads_to_rosetta(install):
 @pytest.mark.parametrize("pulled", [["amd64"], ["arm64", "amd64"], ["arm64"]])
 async def test_only_the_archive_tells_an_images_platform(install, tmp_path, pulled):
     archive, told, check = OciArchive(), [], AsyncMock()
-    (tmp_path / "image.tar").write_bytes(archive.saved(*(archive.image([layer(a)], architecture=a) for a in pulled)))
+    (tmp_path / "docker.tar").write_bytes(archive.saved(*(archive.image([layer(a)], architecture=a) for a in pulled)))
     install(
         docker="""case "$*" in
         version*) echo answer=linux/arm64 ;;
         image*Architecture*) echo answer=sha256:abc / 1 ;;
         image*) echo answer=sha256:abc 1 ;;
-        save*) [ "$4" = sha256:abc ] ;;
+        save*) [ "$2" = sha256:abc ] && /bin/cat "$0.tar" ;;
         esac"""
     )
     maker = ImageMaker("amd64", tmp_path, Progress(told.append), lambda seconds: Deadline(None, seconds), check)
-    await maker.make(Mock(archive=None, build=None, reference="a/b"))
+    await maker.make(Mock(archive=None, build=None, reference="a/b"), AsyncExitStack())
     check.assert_awaited_once_with(pulled[-1])
     assert ("--platform linux/amd64" in told[-1]) == ("amd64" not in pulled)
 
@@ -146,4 +147,4 @@ async def test_an_image_that_cannot_fit_is_not_exported(install, tmp_path, monke
     )
     maker = ImageMaker("amd64", tmp_path, Progress(print), lambda seconds: Deadline(None, seconds), AsyncMock())
     with pytest.raises(InvalidArgument, match=message):
-        await maker.make(Mock(archive=None, build=None, reference="a/b"))
+        await maker.make(Mock(archive=None, build=None, reference="a/b"), AsyncExitStack())

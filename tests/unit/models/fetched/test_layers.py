@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import json
+from unittest.mock import Mock
 
 import pytest
 
 from idunno.models.fetched.fitting import Misfit
 from idunno.models.fetched.layers import LayerPaths, digests_of, with_fetched_layers
 from idunno.models.fetched.record import Index
-from idunno.models.images.archive import SavedImage
-from idunno.models.images.config import RunConfig
+from idunno.models.images.image import SavedImage
 
 PACKAGES, CODE = LayerPaths({"torch": 10**9}), LayerPaths({"app/app.py": 9})
 INDEX = Index(is_container=True, archives=("f" * 64,), files={"app/models/w.pt": 9})
@@ -19,7 +19,7 @@ INDEX = Index(is_container=True, archives=("f" * 64,), files={"app/models/w.pt":
 def position(layers, folder):
     digests = [f"sha256:{number:064}" for number in range(len(layers))]
     config = json.dumps({"architecture": "amd64", "os": "linux", "rootfs": {"diff_ids": digests}}).encode()
-    image = SavedImage(folder, "", "amd64", "linux", RunConfig(), config, ())
+    image = SavedImage.of(config, (), Mock())
     return digests_of(with_fetched_layers(image, layers, INDEX, folder)[0].config_bytes).index("f" * 64)
 
 

@@ -15,7 +15,7 @@ import pytest
 
 from idunno.base.errors import InvalidArgument
 from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX
-from idunno.models.images.archive import layer_pieces, opened, read_archive
+from idunno.models.images.archive import read_archive
 from idunno.models.images.config import LAYER_BYTES_MAX
 from idunno.sdfs.core.config import FILE_BLOCKS_MAX
 from tests.support.samples.saved_images import OciArchive, config_of, docker_members, layer, sha, tar_of
@@ -67,8 +67,8 @@ def containerd() -> bytes:
 def layers_in(folder: Path, archive: bytes, architecture: str = "") -> list[bytes]:
     (folder / "saved").write_bytes(archive)
     image = read_archive(folder / "saved", architecture)
-    with opened(image.path) as tar:
-        contents = [b"".join(layer_pieces(tar, one)) for one in image.layers]
+    with image.open() as reader:
+        contents = [b"".join(reader.pieces(one)) for one in image.layers]
     assert [one.size for one in image.layers] == [len(content) for content in contents]
     return contents
 
