@@ -7,9 +7,10 @@ It checks every answer, and exits with 1 if one was wrong or lost, a request to 
 failed, a process outlived its node, or memory kept growing. With --upgrade-from, the cluster starts
 on that release, and is upgraded node by node under all loads that the release can serve.
 
-An app in a container and an app with a volume are deployed after the upgrade. The volume's app may
-fail while a fault hits its holder, but must keep every write that it has acknowledged. Without
---chat, the chat model is a tiny one with random weights.
+After the upgrade, it adds an app in a container, an app with a volume, a domain with a wildcard
+certificate, and a container that calls two deployments through links. The volume's app may fail
+while a fault hits its holder, but must keep every write that it has acknowledged. Without --chat,
+the chat model is a tiny one with random weights.
 
 A node's memory grows at first, up to these bounds: Raft's log cache, the worker's history of tasks,
 and the records of finished jobs and durable requests until they expire.
@@ -40,7 +41,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from bench.faults.soak import chats, containers, datasets, loads, volumes, web_apps
+from bench.faults.soak import chats, containers, datasets, domain, links, loads, volumes, web_apps
 from bench.faults.soak.clients import Clients, Excused
 from bench.faults.soak.hosts import CLIENT, OUTAGE_S, Host, enter_private_network, send, until
 from bench.faults.soak.inputs import Inputs
@@ -171,6 +172,7 @@ class Soak:
         self.raise_version()
         volume = volumes.Volume(world)
         self.begin(containers.Container(world), volume, volumes.VolumeChanges(world, volume))
+        self.begin(domain.Domain(world), links.Links(world))
         threading.Thread(target=self.sample, daemon=True).start()
         self.journal.note("all loads run")
         deadline = time.monotonic() + 60 * minutes

@@ -7,10 +7,12 @@ import json
 import random
 import subprocess
 import time
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import requests
+from requests.adapters import HTTPAdapter
 
 from bench.faults.soak.hosts import Host
 from bench.faults.soak.journal import Journal, Violation
@@ -21,6 +23,24 @@ SLOW_S = 5
 
 class Excused(Exception):
     """A request failed at a node that a fault had hit."""
+
+
+@dataclass(frozen=True)
+class Site:
+    """A host name of the domain, and the CA of its certificate."""
+
+    name: str
+    authority: Path
+
+    def send(self, host: Host, method: str, path: str, headers: dict, **options: Any) -> requests.Response:
+        """Connect to `host` as if DNS had chosen it, as `curl --resolve` does."""
+        adapter = HTTPAdapter()
+        adapter.init_poolmanager(connections=1, maxsize=1, server_hostname=self.name)
+        headers = {"Host": self.name, **headers}
+        with requests.Session() as session:
+            session.mount("https://", adapter)
+            url = f"https://{host.ip}{path}"
+            return session.request(method, url, headers=headers, verify=str(self.authority), **options)
 
 
 class Clients:
@@ -41,11 +61,13 @@ class Clients:
         return json.loads(done.stdout)
 
     def send(
-        self, host: Host, method: str, path: str, headers: dict | None = None, **options: Any
+        self, host: Host, method: str, path: str, headers: dict | None = None, site: Site | None = None, **options: Any
     ) -> requests.Response:
         authority = str(self.hosts[0].directory / "ca.pem")
         timeout_s = 60 if self.journal.was_healthy(host.name, time.monotonic()) else 3
         headers = {"Authorization": f"Bearer {self.key}", **(headers or {})}
+        if site:
+            return site.send(host, method, path, headers, timeout=timeout_s, **options)
         return requests.request(
             method, host.url + path, headers=headers, verify=authority, timeout=timeout_s, **options
         )
