@@ -35,7 +35,9 @@ DOCKERFILE = """FROM {base}
 COPY main.py /
 CMD exec uvicorn main:app --port $PORT
 """
-LOAD = "import transformers\nmodel = transformers.AutoModel.from_pretrained('/weights')\n"
+LOAD = """import transformers
+parts = [kind.from_pretrained("/weights") for kind in (transformers.AutoTokenizer, transformers.AutoModel)]
+"""
 APP = "import fastapi\napp = fastapi.FastAPI()\n"
 # The command, which at its end prints its peak memory in kB, and all bytes that it sent to nodes.
 MEASURED = """
@@ -114,9 +116,17 @@ def responds(port):
         return connection.getresponse().status
 
 
+def await_response(port):
+    """`until` polls too seldom for a measurement."""
+    deadline = time.monotonic() + 120
+    while not responds(port):
+        assert time.monotonic() < deadline, "the app does not respond"
+        time.sleep(0.02)
+
+
 def start_s(engine, port):
     seconds = timed(engine.podman, "run", "--detach", "--env", f"PORT={port}", TAG)
-    seconds += timed(until, lambda: responds(port), "the app")
+    seconds += timed(await_response, port)
     engine.podman("rm", "--all", "--force", "--time", "0")
     return seconds
 

@@ -10,8 +10,10 @@ from pathlib import Path
 import pytest
 
 from idunno.base.errors import ModelFailed
+from idunno.models.images.paths import layer_path
 from idunno.sandbox.containers.podman import Podman, remove_all
-from tests.support.samples.saved_images import layer
+from idunno.worker.hosting.model_code import Unresolvable
+from tests.support.samples.saved_images import layer, sha
 from tests.unit.worker.images.support import Worker, version_of
 
 pytestmark = pytest.mark.core
@@ -39,6 +41,15 @@ async def test_only_missing_layers_are_fetched_and_unused_ones_go(worker: Worker
         assert unpacked(tmp_path) == ["base", "new", "new", "old"]
     await worker.images.sweep()
     assert unpacked(tmp_path) == []
+
+
+async def test_a_forged_layer_leaves_nothing_although_podman_has_begun(worker: Worker, tmp_path: Path) -> None:
+    padded = NEW + bytes(100 * 10**6)  # its verification takes a while
+    async with worker.held(version_of(BASE)):
+        with pytest.raises(Unresolvable):
+            await worker.load(version_of(BASE, OLD) | {layer_path(sha(BASE)): padded})
+        await worker.images.sweep()
+        assert unpacked(tmp_path) == ["base"]
 
 
 async def test_an_image_and_one_built_on_it_go_independently(worker: Worker, tmp_path: Path) -> None:

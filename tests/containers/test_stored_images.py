@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import io
 import os
+import subprocess
+import tempfile
 import urllib.error
 import urllib.request
 
@@ -12,10 +14,13 @@ import pytest
 
 import idunno
 from idunno.base.errors import InvalidArgument, PermissionDenied
+from idunno.client.containers.engine import Engine
+from idunno.coordinator.state_machine.state.registry import VERSIONS_KEPT
 from idunno.models.images.archive import read_archive
 from idunno.models.images.config import LAYERS_MAX
 from tests.cluster.harness import Cluster, free_ports, until
 from tests.cluster.users import log_in
+from tests.containers.engine import write_files
 from tests.support.samples.saved_images import OciArchive, tar_of
 
 DOCKERFILE = 'FROM busybox\nCOPY index.html /www/\nCMD ["httpd", "-f", "-p", "8000", "-h", "/www"]\n'
@@ -54,6 +59,57 @@ def test_layers_are_sent_once_private_and_removed(cluster, gateway, engine, tmp_
         client.undeploy("layers-b")
         assert client.ls(".idunno/models/layers-") == []
         until(lambda: not any(cluster.directory.glob(records)), "the removal of the image")
+
+
+def megabytes_in(folder):
+    as_owner = ["podman", "unshare"] if os.geteuid() != 0 else []
+    return int(subprocess.run([*as_owner, "du", "-sb", folder], capture_output=True).stdout.split()[0]) / 10**6
+
+
+def test_many_deploys_export_nothing_and_leave_a_bounded_disk(engine, tmp_path, monkeypatch):
+    """Each changes 1 MB, above 10 MB of weights."""
+    monkeypatch.delattr(Engine, "save")
+    dockerfile = DOCKERFILE.replace("COPY", "COPY weights /\nCOPY")
+    project = write_files(tmp_path / "app", {"Dockerfile": dockerfile, "weights": os.urandom(10**7)})
+    with Cluster(1) as own, idunno.connect(own.directory) as client:
+        node, scratch = own.directory / "n1", tempfile.mkdtemp(dir=tmp_path)
+        monkeypatch.setenv("TMPDIR", scratch)
+        monkeypatch.setattr(tempfile, "tempdir", scratch)
+
+        def deploy():
+            client.deploy("often", write_files(project, {"index.html": os.urandom(10**6)}), container=True)
+
+        def layers():
+            return {os.path.basename(row.name) for row in client.ls(".idunno/models/often/") if row.size > 10**6}
+
+        deploy()
+        changes = VERSIONS_KEPT + 2
+        growth = {engine.folder: 0, node / "containers": 0, node / "cache": 0, node / "blocks": changes}
+        bounds = {folder: megabytes_in(folder) + more + 0.9 for folder, more in growth.items()}
+        layers_max = len(layers()) + VERSIONS_KEPT
+        for _ in range(changes):
+            deploy()
+        assert os.listdir(scratch) == []
+        until(lambda: len(layers()) <= layers_max, "the removal of the oldest versions")
+        for folder, bound in bounds.items():
+            until(lambda: megabytes_in(folder) < bound, f"{folder} to shrink")  # noqa: B023
+
+
+def test_only_the_same_users_deploy_skips_a_known_layer(cluster, engine, tmp_path):
+    base = read_archive(engine.save("busybox", tmp_path / "base.tar"))
+    with base.open() as reader:
+        layers = [b"".join(reader.pieces(layer)) for layer in base.layers]
+    archive, path = OciArchive(), tmp_path / "app.tar"
+    image = archive.image(layers, config={"Cmd": ["httpd", "-f", "-p", "8000"]})
+    with log_in(cluster, "second-admin", "--role", "admin") as other, idunno.connect(cluster.directory) as admin:
+        path.write_bytes(archive.saved(image))
+        admin.deploy("skipping", f"image:{path}", workers=1)
+        archive.members[f"blobs/sha256/{base.layers[0].digest}"] = b""
+        path.write_bytes(archive.saved(image))
+        assert admin.deploy("skipping", f"image:{path}", workers=1).version == 2
+        with pytest.raises(InvalidArgument, match="match its digest"):
+            other.deploy("skipping", f"image:{path}", workers=1)
+        admin.undeploy("skipping")
 
 
 def test_a_refused_deploy_leaves_no_layer(cluster, engine, tmp_path):

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 
 import pytest
 
+from idunno.client.containers import images
 from idunno.client.fetching import warming
+from idunno.models.images.archive import read_archive
 from tests.containers.docker import REGISTRY, STORES, docker, running_docker
 from tests.containers.engine import small_python_image, write_files
 
@@ -58,6 +61,22 @@ def test_a_change_keeps_the_cached_steps_and_replaces_the_image(client, call, tm
         seen.append((call("/step"), len(docker("images", "--all", "--quiet").split())))
     assert seen[0] == seen[1]
     assert re.search(r"(?s)with docker.*sending \d of \d layers \(\d+ kB", "\n".join(told))
+
+
+def test_the_layers_that_the_cluster_has_are_not_written(client, call, tmp_path, monkeypatch):
+    sizes = []
+
+    def measured(path, *arguments):
+        sizes.append(path.stat().st_size)
+        return read_archive(path, *arguments)
+
+    monkeypatch.setattr(images, "read_archive", measured)
+    dockerfile = f"FROM busybox\nCOPY weights /\nCOPY index.html /www/\n{SERVE}"
+    write_files(tmp_path, {"Dockerfile": dockerfile, "weights": os.urandom(10**6)})
+    for page in ("one", "two", "three"):
+        client.deploy("built", write_files(tmp_path, {"index.html": page}), container=True)
+        assert call() == page
+    assert [size > 10**5 for size in sizes] == [True, False, False]
 
 
 def test_a_target_is_built_with_its_arguments(client, call, tmp_path, monkeypatch):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gzip
 import os
 import tempfile
 from contextlib import AsyncExitStack
@@ -16,8 +17,10 @@ from idunno.client.containers.engine import BuiltImages, Engine, find_engine
 from idunno.client.containers.images import ImageMaker
 from idunno.client.containers.processes import run_command
 from idunno.client.containers.progress import REMINDER_S, Progress
+from idunno.client.containers.saving import save_new
 from idunno.client.containers.scratch import remove_abandoned, scratch_folder
 from idunno.client.deploy.waiting import explain_failure
+from idunno.models.images.archive import read_archive
 from idunno.models.images.config import RunConfig
 from idunno.models.kinds import FoundModel
 from idunno.planner.runs.options import ProjectOptions
@@ -148,3 +151,33 @@ async def test_an_image_that_cannot_fit_is_not_exported(install, tmp_path, monke
     maker = ImageMaker("amd64", tmp_path, Progress(print), lambda seconds: Deadline(None, seconds), AsyncMock())
     with pytest.raises(InvalidArgument, match=message):
         await maker.make(Mock(archive=None, build=None, reference="a/b"), AsyncExitStack())
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("compress", [bytes, lambda content: gzip.compress(content, mtime=0)])
+async def test_an_export_omits_known_layers_and_keeps_their_metadata(install, tmp_path, compress):
+    install(docker='/bin/cat "$0.tar"')
+    base, known, path = layer("hub/models--a--b/"), {}, tmp_path / "image.tar"
+    for code in (layer("old"), layer("new")):
+        archive = OciArchive()
+        (tmp_path / "docker.tar").write_bytes(archive.saved(archive.image([base, code], compress)))
+        await save_new(Engine("docker", "linux/amd64"), "a", path, known, Deadline(60, 60))
+        assert (compress(base) in path.read_bytes()) == (not known)
+        image = read_archive(path, known=known)
+        assert (image.size, image.has_hub_cache) == (len(base + code), True)
+        known = {one.digest: one for one in image.layers}
+    with image.open() as reader:
+        assert b"".join(reader.pieces(image.layers[1])) == code
+        with pytest.raises(InvalidArgument):
+            reader.pieces(image.layers[0])
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize(
+    ("script", "name", "cause"),
+    [("echo lost daemon >&2; exit 1", "a", "lost daemon"), ("echo no", "a", "damaged"), ("exit 1", "a/b", "TMPDIR")],
+)
+async def test_a_failed_export_names_its_cause(install, tmp_path, script, name, cause):
+    install(docker=script)
+    with pytest.raises(InvalidArgument, match=cause):
+        await save_new(Engine("docker", "linux/amd64"), "a", tmp_path / name, {}, Deadline(60, 60))
