@@ -28,6 +28,7 @@ _HELD_AT: Final = _MISMATCH_AT + 1
 RUNNER_THREAD: Final = _HELD_AT + 1
 APP_LOOP: Final = _HELD_AT + 2
 """The flags of the two threads that begin work: batches and tasks, and web requests."""
+_LONG_WORK_AT: Final = _HELD_AT + 3
 HOLD_POLL_S: Final = 0.002
 """How often each side reads the other's flag during a hold."""
 _WEB_AT: Final = 32
@@ -84,6 +85,14 @@ class Activity:
     def on_web_tick(self, alive_s: float, took_s: float, now_s: float) -> None:
         """`alive_s`: 0 if the app has no request."""
         _FIELDS.pack_into(self._page, _WEB_AT, alive_s, self._both(1)[1] + took_s, now_s)
+
+    def report_long_work(self, has_any: bool) -> None:
+        self._page[_LONG_WORK_AT] = has_any
+
+    @property
+    def has_long_work(self) -> bool:
+        """Whether a web app has a WebSocket, or other work that a drain might cut off."""
+        return self._page[_LONG_WORK_AT] != 0
 
     @property
     def last_begun(self) -> int:

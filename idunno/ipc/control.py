@@ -47,8 +47,6 @@ STACK_SIGNAL: Final = signal.SIGTERM
 """It makes a model's process print the stacks of its threads, and end."""
 MODEL_NICE: Final = 5
 """The node has priority: its heartbeats and the syncs of its log must not wait for a model."""
-THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "TF_NUM_INTRAOP_THREADS")
-"""Libraries read these when they are imported. Without them each model would take all cores."""
 
 
 class Prepare(msgspec.Struct, frozen=True, tag="prepare"):
@@ -316,6 +314,8 @@ class Loaded(msgspec.Struct, frozen=True, tag="loaded"):
     # How long the load would take after Prepare, with a core of its own; 0: unknown.
     took_ms: int = 0
     device: DeviceUse | None = None
+    # The owner's variable that sets its threads instead of `Load.threads`.
+    threads_variable: Annotated[str, msgspec.Meta(pattern=r"\A[A-Z_]{0,40}\Z")] = ""
 
 
 class Surveyed(msgspec.Struct, frozen=True, tag="surveyed"):

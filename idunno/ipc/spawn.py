@@ -14,6 +14,7 @@ import idunno
 from idunno.base.tasks import RUN_MODULE, start_process
 from idunno.ipc.last_lines import LastLines
 from idunno.ipc.start_slots import StartSlots
+from idunno.ipc.thread_variables import BRIEF_SPINNING
 
 INHERITED: Final = ("PATH", "LANG", "LC_ALL", "TZ", "LD_LIBRARY_PATH")
 HASH_SEED: Final = {"PYTHONHASHSEED": "0"}
@@ -24,10 +25,7 @@ VARIABLES: Final = {
     # OpenBLAS also cannot be kept from spinning.
     "OPENBLAS_NUM_THREADS": "1",
     "OMP_NUM_THREADS": "1",
-    # A thread that spins for one that has lost its core keeps that one waiting. GNU's OpenMP still
-    # spins for microseconds (docs/internals/decisions/0047-threads.md).
-    "OMP_WAIT_POLICY": "passive",
-    "GOMP_SPINCOUNT": "1000",
+    **BRIEF_SPINNING,
     # Without this, onnxruntime makes an identifier of this machine when it is imported, and reports
     # to its makers.
     "ORT_DISABLE_TELEMETRY": "1",

@@ -19,8 +19,8 @@ from typing import IO, Final
 
 from idunno.base.errors import DeadlineExceeded, ModelFailed, Unavailable, from_code
 from idunno.base.ids import without_login
-from idunno.ipc.control import THREAD_VARIABLES
 from idunno.ipc.spawn import HASH_SEED, VARIABLES, ending
+from idunno.ipc.thread_variables import THREAD_VARIABLES
 from idunno.local.messages import Failed, Load, Loaded, Message, Run, RunResult, Working, receive, send
 from idunno.models import model_toml
 from idunno.models.signature import Signature

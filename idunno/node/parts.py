@@ -294,7 +294,7 @@ class Parts:
         )
         replays = ReplayService(self.context)
         StopService(self.context)
-        serve_parts(self.context)
+        serve_parts(self.context, lambda *key: self.agent.thread_tuner.choice(*key))
         self._make_datasets(stored)
         self.secret_keys = KeyRing(self.context)
         secrets = SecretService(self.context, self.secret_keys, lambda *key: self.agent.host(*key))

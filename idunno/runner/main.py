@@ -47,7 +47,6 @@ from idunno.ipc.activity import RUNNER_THREAD, Activity
 from idunno.ipc.control import (
     MODEL_NICE,
     STACK_SIGNAL,
-    THREAD_VARIABLES,
     Answer,
     Continue,
     Count,
@@ -80,6 +79,7 @@ from idunno.ipc.control import (
 from idunno.ipc.packets import Ended, Packets, inherited_socket
 from idunno.ipc.replay_page import ReplayPage
 from idunno.ipc.sample_page import SamplePage
+from idunno.ipc.thread_variables import THREAD_VARIABLES
 from idunno.jobs.datasets.pieces import Scoring
 from idunno.models import model_toml, objects
 from idunno.models.hosted import link_advice
@@ -278,8 +278,7 @@ class ModelRunner:
             from idunno.runner.volume import link_volume  # few models need it
 
             link_volume(request)
-        if variables is None:
-            _prepare(request)
+        threads_variable = _prepare(request) if variables is None else ""
         began_s = _unhindered_s()
         is_new = request.signature is None
         own_defaults = PACKAGES in os.environ and _has_own_defaults(request)
@@ -317,11 +316,11 @@ class ModelRunner:
                 self.health_path = HealthPath(self.web, request.health, request.hosts)
                 self.health_path.await_ready(_ready_s(model.signature, timeouts.load_clock_s() - asked_s))
             self.on_web_app(self.web)
+            threads_variable = threads_variable or self.web.threads_variable
         else:
             import_for_tables(takes_frame=takes_frame(model.signature))
-        return Loaded(
-            summary(model.signature), model.signature, max(1, round(1000 * (_unhindered_s() - began_s))), device
-        )
+        took_ms = max(1, round(1000 * (_unhindered_s() - began_s)))
+        return Loaded(summary(model.signature), model.signature, took_ms, device, threads_variable)
 
     def _adopt(self, signature: Signature | None) -> None:
         """Serve all later requests and jobs with this signature, and so with its policy."""
@@ -354,18 +353,23 @@ def _container_variables(request: Load) -> dict[str, str] | None:
     return request.offline | take_variables(folder, request.secrets, request.variables, request.name_secrets)
 
 
-def _prepare(request: Prepare | Load) -> None:
+def _prepare(request: Prepare | Load) -> str:
+    """Returns `Loaded.threads_variable`."""
+    threads_variable = ""
     if kind(request.runtime).runs_code:
         os.environ.update(dict.fromkeys(THREAD_VARIABLES, str(request.threads)))
         if isinstance(request, Load):
             os.environ.update(request.offline)
-            set_variables(Path(request.folder), request.secrets, request.variables, request.name_secrets)
+            threads_variable = set_variables(
+                Path(request.folder), request.secrets, request.variables, request.name_secrets
+            )
             if request.offline:
                 _go_offline(Path(request.folder))
             watch_refusals(request.folder, request.secret_values)
             if BOARD.report is not None:
                 watch_loads(request.folder)
     import_libraries(kind(request.runtime))
+    return threads_variable
 
 
 def _go_offline(folder: Path) -> None:

@@ -83,6 +83,7 @@ from idunno.worker.tasks.offer import Offer
 from idunno.worker.tasks.slots import Slots
 from idunno.worker.tasks.state import TaskContext
 from idunno.worker.tasks.task import Task
+from idunno.worker.threads.tuner import ThreadTuner
 
 log = logging.getLogger("idunno.worker")
 
@@ -221,6 +222,8 @@ class Agent:
         self._stopping = False
         self.takes_apps = True  # a stopping node must not take over those of others that stop
         self.background = Tasks()  # they use the hosts, so they end first
+        self._cores = Cores(self._config.slots, self._config.threads)
+        self.thread_tuner = ThreadTuner(self._hosts, self.loader, self._cores, self.background)
 
     # -- what the node calls -----------------------------------------------------------------------
 
@@ -231,6 +234,7 @@ class Agent:
         await self._quick_loads.open()
         self._unloader.start()
         self.background.begin(self._keeper.check_for_ever(), "keeper of models")
+        self.background.begin(self.thread_tuner.check_for_ever(), "threads of apps")
         self.background.begin(self._poll_for_ever(), "worker poll")
 
     async def stop(self, grace_s: float) -> None:
@@ -303,6 +307,7 @@ class Agent:
             host = self._hosts.get((demand.model, demand.version))
             return demand if host is None else msgspec.structs.replace(demand, processes_max=host.processes_max)
 
+        self.thread_tuner.count(demands)
         self._demand.submit([with_limit(demand) for demand in demands])
 
     def task_times(self, since_s: float = -math.inf) -> list[TaskTimes]:
@@ -487,7 +492,7 @@ class Agent:
             self._cache,
             self._warm_runners,
             self.loader,
-            cores=Cores(self._config.slots, self._config.threads),
+            cores=self._cores,
             local_path=self._disk.local_path,
             files_of=self._files_of,
             on_change=self._on_host_change,

@@ -58,7 +58,7 @@ def test_a_kill_fails_no_row_and_repeats_no_other_request(cluster, client, gatew
     url, table, scores = f"{gateway}/web/killed", tmp_path / "rows.csv", tmp_path / "scores.csv"
     variables = requests.get(f"{url}/", timeout=60).json()["variables"]
     assert (variables["TZ"], variables["PYTHONUNBUFFERED"]) == ("Asia/Tokyo", "1")
-    assert not [name for name in variables if name.startswith(("IDUNNO", "OMP", "PYTHONHASH"))]
+    assert not [name for name in variables if name.startswith(("IDUNNO", "PYTHONHASH"))]
     pd.DataFrame({"x": range(600)}).to_csv(table, index=False)
     answers = []
 

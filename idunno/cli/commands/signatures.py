@@ -96,6 +96,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
             *_container(container),
             *fetched,
             *_processes(app),
+            *hints.thread_lines(parts.threads),
             *canary.lines(judged),
             *drift.lines(days),
             *accuracy.lines(scores),
@@ -109,7 +110,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         document |= {"sandbox_warnings": list(map(str, warnings))} if warnings else {}
         document |= urls.json_fields()
         document |= fetched_json
-        document |= {"one_process": app.one_process} if app else {}
+        document |= {"one_process": app.one_process, "threads": parts.threads} if app else {}
         document |= {"container": _container_json(container)} if container else {}
         document |= {"parts": parts.parts, "parts_complete": parts.is_complete, "hints": hints.documents(parts.hints)}
         return document, "".join(f"{render.printable(line)}\n" for line in page)

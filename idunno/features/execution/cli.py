@@ -1,11 +1,13 @@
-"""The hints in `idunno models NAME`."""
+"""The hints and threads in `idunno models NAME`."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from idunno.models.hosted.execution import BLOCKED_LOOP, REPEATED_LOAD, Hint
+from idunno.cli.common.render import counted
+from idunno.models.hosted.execution import BLOCKED_LOOP, REPEATED_LOAD, Hint, ThreadChoice
 
 FIXES: Final = {
     REPEATED_LOAD: "load it once at start-up, or put `@functools.cache` on a function that only loads it",
@@ -35,6 +37,17 @@ def documents(hints: Sequence[Hint]) -> list[dict[str, object]]:
         }
         for hint in _known(hints)
     ]
+
+
+def thread_lines(choices: Mapping[str, ThreadChoice]) -> Iterator[str]:
+    for worker, choice in sorted(choices.items()):
+        groups = [_processes(count, threads) for threads, count in Counter(choice.threads).items()]
+        yield f"  {worker}: {' and '.join(groups)} ({choice.why})"
+
+
+def _processes(count: int, threads: int) -> str:
+    text = "1 process" if count == 1 else f"{count} processes"
+    return f"{text} with {counted(threads, 'thread')}" if threads else text
 
 
 def _known(hints: Sequence[Hint]) -> list[Hint]:

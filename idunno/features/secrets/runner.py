@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from idunno.base import text
 from idunno.ipc.masking import Mask
+from idunno.ipc.thread_variables import owners_variable
 from idunno.models.hosted.variables import checked_variables
 from idunno.models.kinds.run_files import RunFiles
 from idunno.models.signature import Signature
@@ -23,10 +24,15 @@ def variables_of(folder: Path) -> dict[str, str]:
 
 def set_variables(
     folder: Path, secrets: Mapping[str, str], name_variables: Mapping[str, str], name_secrets: Mapping[str, str]
-) -> None:
-    """Call this only in a process of the model's own, before its code is imported."""
-    os.environ.update(take_variables(folder, secrets, name_variables, name_secrets))
+) -> str:
+    """Call this only in a process of the model's own, before its code is imported. Returns the name
+    of the variable that sets its threads, if it has one."""
+    variables = take_variables(folder, secrets, name_variables, name_secrets)
+    if "OMP_NUM_THREADS" in variables:  # or the node's value would override it in PyTorch
+        variables.setdefault("MKL_NUM_THREADS", variables["OMP_NUM_THREADS"])
+    os.environ.update(variables)
     time.tzset()
+    return owners_variable(variables)
 
 
 def take_variables(

@@ -36,6 +36,13 @@ def merged(parts: Iterable[ModelPart]) -> list[ModelPart]:
     return sorted(sums.values(), key=lambda one: -one.cpu_s)
 
 
+class ThreadChoice(msgspec.Struct, frozen=True):
+    """How a web app uses the cores of one worker."""
+
+    threads: list[int]  # of each process; 0: as its owner's variable says
+    why: str
+
+
 class Hint(msgspec.Struct):
     """A place where a model's own code loses time that only its author can save."""
 

@@ -15,10 +15,15 @@ class AppContainer(Protocol):
     linked_ports: Sequence[int]
     """The ports at which its localhost leads to a link, unless the app takes them."""
     has_gpus: bool
+    threads_variable: str
+    """After its start: the variable of the image or the owner that sets its threads, if any."""
 
-    def start(self, variables: Mapping[str, str], settings: Container, own_ports: Sequence[int] = ()) -> None:
+    def start(
+        self, variables: Mapping[str, str], settings: Container, own_ports: Sequence[int] = (), threads: int = 0
+    ) -> None:
         """Start it, once. `variables` override the image's. The app may listen at `own_ports`. At
-        other granted ports, its localhost leads to the machine's. Raises ModelFailed."""
+        other granted ports, its localhost leads to the machine's. `threads`: the default of its
+        libraries; 0: their own. Raises ModelFailed."""
 
     def listening(self) -> list[tuple[str, int]]:
         """The addresses at which its TCP servers can be reached now."""

@@ -31,6 +31,8 @@ class WebApp(Protocol):
     """For its handlers."""
     is_in_process: bool
     """False: its code runs in a container."""
+    threads_variable: str
+    """As in AppContainer."""
     is_closed: bool
 
     def call_soon(self, callback: Callable[..., object], *arguments: Any) -> None:

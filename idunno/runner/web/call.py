@@ -37,6 +37,7 @@ class AppCall:
     ) -> None:
         self.number, self.request, self.body = number, request, body
         self.is_declared = is_declared  # it is for the route that is free of effects
+        self.began_s = math.inf
         self.cancel_s = math.inf  # when its handler is cancelled
         self.step: WebStep | None = None  # the one that waits for an event
         self.due_s = 0.0  # when that step is answered in any case; without one, when the call expires

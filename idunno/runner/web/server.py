@@ -73,6 +73,8 @@ STACKS_S: Final = 1.0
 """The least time between two printed stacks."""
 CANCEL_S: Final = 1.0
 """A handler that ignores its cancellation must not use up the time for the shutdown."""
+LONG_S: Final = 15.0
+"""A request that has been open for so long may also outlast a drain."""
 READS_MAX: Final = 64
 HUNG_MAX: Final = 10
 """A thread cannot be cancelled, so the app may have none left."""
@@ -216,7 +218,7 @@ class WebServer:
             if not self._gate.check():
                 await self._gate.wait()
                 opened_s = now_s = time.monotonic()
-            call.cancel_s = now_s + self._timeout_s
+            call.began_s, call.cancel_s = now_s, now_s + self._timeout_s
             await self._app.serve(call.request, call.receive, call.send)
             self._watch.saw(call.request, call.body, call.status, now_s)
         except ModelFailed as error:
@@ -290,6 +292,9 @@ class WebServer:
         has_tunnels = any(self._tunnels.counts.values())
         has_requests = bool(self._calls or self._running) or has_tunnels
         self._is_ticking = has_requests or self._threads.are_busy(now_s)
+        has_long_request = any(now_s - call.began_s > LONG_S for call in self._running)
+        works_in_background = self._is_ticking and not has_requests
+        self._activity.report_long_work(has_tunnels or has_long_request or works_in_background)
         self._gate.on_tick(is_last=not self._is_ticking)
         self._respond(0, calls=CallLoad(self._ended_s[:REQUESTS_MAX], busy_s, 0.0), has_tunnels=has_tunnels)
         is_hung = self._hung >= min(HUNG_MAX, self._app.threads)

@@ -39,6 +39,7 @@ class Host(RunningApp):
     0 for the default. `handlers` replaces a WSGI app's pool."""
 
     is_in_process = True
+    threads_variable = ""
 
     def __init__(self, app: Any, folder: Path, threads: int, handlers: HandlerThreads | None = None) -> None:
         self.app = self._asgi = app

@@ -74,6 +74,7 @@ class Start(NamedTuple):
     has_init: bool = False
     shm_bytes: int = 0
     caller: Sequence[Any] = ()  # its link_advice.Caller
+    threads: int = 0
 
 
 class Started(NamedTuple):
@@ -81,6 +82,7 @@ class Started(NamedTuple):
 
     error: str = ""
     relayed: Sequence[int] = ()  # the inodes of the sockets in the container that are not the app's
+    threads_variable: str = ""
 
 
 class SupervisedContainer:
@@ -94,16 +96,20 @@ class SupervisedContainer:
         self._status: int | None = None
         self._ended = threading.Event()
         self.has_gpus = bool(plan.cards)
+        self.threads_variable = ""
         self._responses = queue.SimpleQueue[bool]()
 
-    def start(self, variables: Mapping[str, str], settings: Container, own_ports: Sequence[int] = ()) -> None:
+    def start(
+        self, variables: Mapping[str, str], settings: Container, own_ports: Sequence[int] = (), threads: int = 0
+    ) -> None:
         of_compose = settings.stop_signal, settings.has_init, settings.shm_bytes
-        send(self._link, Start(dict(variables), settings.command, list(own_ports), *of_compose, link_advice.current))
+        start = Start(dict(variables), settings.command, list(own_ports), *of_compose, link_advice.current, threads)
+        send(self._link, start)
         line = self._receive()
         started = Started(*json.loads(line)) if line else Started("its supervisor has ended")
         if started.error:
             raise ModelFailed(f"the container did not start: {started.error}")
-        self._relayed = started.relayed
+        self._relayed, self.threads_variable = started.relayed, started.threads_variable
         threading.Thread(target=self._await_end, name="end of the container", daemon=True).start()
 
     def listening(self) -> list[tuple[str, int]]:

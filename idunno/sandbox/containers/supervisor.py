@@ -18,6 +18,7 @@ from functools import partial
 from typing import Final
 
 from idunno.ipc import refusals as refusals_file
+from idunno.ipc.thread_variables import container_defaults, owners_variable
 from idunno.models.hosted.link_advice import Caller
 from idunno.sandbox.caches.opened import OpenCaches
 from idunno.sandbox.caches.plan import CachePlan
@@ -86,7 +87,8 @@ class Supervisor:
         _begin(self._meter.watch_processes)
         _begin(self._meter.watch_files)
         _begin(replaced_links.watch, list(self._links.values()))
-        send(self._link, Started(relayed=[os.fstat(one.fileno()).st_ino for one in inside]))
+        relayed = [os.fstat(one.fileno()).st_ino for one in inside]
+        send(self._link, Started("", relayed, owners_variable(self._variable_names(start))))
         output.join()
         status = creation.exit_status(self._enclosure)
         if self._killed_in_order.is_set():  # the kill stands for the signal that process 1 ignores
@@ -121,7 +123,9 @@ class Supervisor:
         self._image = creation.image_settings(enclosure, self._plan.image)
         command = self._with_init(start) if start.has_init else start.command
         has_ports, linked = bool(self._plan.ports), [host for host, _, _ in self._plan.links]
-        options = creation.run_options(enclosure, start.variables, command, has_ports=has_ports, linked=linked)
+        variables = container_defaults(self._variable_names(start), start.threads, os.cpu_count() or 1)
+        variables |= start.variables
+        options = creation.run_options(enclosure, variables, command, has_ports=has_ports, linked=linked)
         options.append(f"--shm-size={self._plan.memory_bytes}")
         if start.shm_bytes > self._plan.memory_bytes:
             refusals_file.warn(self._plan.own, _less_shared_memory(start.shm_bytes, self._plan.memory_bytes))
@@ -143,9 +147,11 @@ class Supervisor:
             raise OSError(creation.why_not_started(self._last_output))
         return output
 
+    def _variable_names(self, start: Start) -> list[str]:
+        return [*start.variables, *self._image.variable_names]
+
     def _with_init(self, start: Start) -> Sequence[str]:
-        names = [*start.variables, *self._image.variable_names]
-        if why := creation.why_no_init(self._enclosure, self._plan.image, names):
+        if why := creation.why_no_init(self._enclosure, self._plan.image, self._variable_names(start)):
             refusals_file.warn(self._plan.own, f"`init: true` is not applied, because {why}: start the app with tini")
             return start.command
         return [*creation.INIT, *(start.command or self._image.command)]

@@ -5,12 +5,13 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from idunno.sandbox.child.container_usage import Usage
+from idunno.worker.hosting.runner import CpuTimes
 
 MEASURE_MIN_S: Final = 0.2
 """Minimum compute time to measure. The kernel counts CPU time in hundredths of a second."""
@@ -23,7 +24,7 @@ class CpuUse:
     def __init__(self, pid: int, of_container: Callable[[], Usage] = Usage, *, counts_waits: bool = True) -> None:
         self._pid, self._of_container, self._counts_waits = pid, of_container, counts_waits
         self._before_s = self._cpu_s()
-        self._waited_before_s = self._waited_s()
+        self._waited_before_s = _waited_s(self._pid)
         self.tasks_s = 0.0  # time spent on the agent's tasks since then
 
     def cores(self, requests_s: float) -> float:
@@ -31,20 +32,35 @@ class CpuUse:
         worked_s = self.tasks_s + requests_s
         if worked_s < MEASURE_MIN_S:
             return 0.0
-        waited_s = max(0.0, self._waited_s() - self._waited_before_s)  # a thread that ends takes its count along
+        waited_s = max(0.0, _waited_s(self._pid) - self._waited_before_s)  # a thread that ends takes its count along
         return max(0.01, (self._cpu_s() - self._before_s + waited_s * self._counts_waits) / worked_s)
 
-    def _waited_s(self) -> float:
-        waited_ns = 0
-        with suppress(OSError):  # the process has just ended
-            for thread in Path(f"/proc/{self._pid}/task").iterdir():
-                with suppress(OSError):  # the thread has, or the kernel does not count this
-                    waited_ns += int((thread / "schedstat").read_bytes().split()[1])
-        return waited_ns / 1e9
-
     def _cpu_s(self) -> float:
-        try:
-            fields = Path(f"/proc/{self._pid}/stat").read_bytes().rpartition(b")")[2].split()
-        except OSError:  # it has just ended
-            return 0.0
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK") + self._of_container().cpu_s
+        return _ran_s(self._pid) + self._of_container().cpu_s
+
+
+def times_of_tree(root: int) -> dict[int, CpuTimes]:
+    """Those of a process and its descendants, by their ids."""
+    tree = [root]
+    for pid in tree:
+        tree += map(int, b" ".join(_of_threads(pid, "children")).split())
+    return {pid: CpuTimes(_ran_s(pid), _waited_s(pid)) for pid in tree}
+
+
+def _of_threads(pid: int, file: str) -> Iterator[bytes]:
+    with suppress(OSError):  # the process has just ended
+        for thread in Path(f"/proc/{pid}/task").iterdir():
+            with suppress(OSError):  # the thread has, or the kernel lacks the file
+                yield (thread / file).read_bytes()
+
+
+def _waited_s(pid: int) -> float:
+    return sum(int(times.split()[1]) for times in _of_threads(pid, "schedstat")) / 1e9
+
+
+def _ran_s(pid: int) -> float:
+    try:
+        fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+    except OSError:  # it has just ended
+        return 0.0
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")

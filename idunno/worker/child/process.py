@@ -77,13 +77,13 @@ from idunno.models.signature import Signature, call_timeout_s
 from idunno.models.timeouts import CALL_S, LOAD_S, how_to_raise
 from idunno.sandbox.host.sandboxes import Sandbox
 from idunno.scheduler.state.printed_lines import LAST_LINES
-from idunno.worker.child.cpu_use import CpuUse
+from idunno.worker.child.cpu_use import CpuUse, times_of_tree
 from idunno.worker.child.hold import Holds
 from idunno.worker.child.responses import EXTENSION_MAX, EXTENSION_MIN_S, Responses, charged_s, error_of  # noqa: F401
 from idunno.worker.child.states import TRANSITIONS
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels, allocated_bytes
 from idunno.worker.hosting.own_folder import OwnFolder
-from idunno.worker.hosting.runner import ModelDied, NextTurn, ProcessRole
+from idunno.worker.hosting.runner import CpuTimes, ModelDied, NextTurn, ProcessRole
 from idunno.worker.hosting.shared_files import SharedFiles
 from idunno.worker.stopping.stated_times import load_timeout_s
 from idunno.worker.stopping.stops import EXIT_S, ProcessStop
@@ -155,6 +155,13 @@ class ChildRunner:
     @property
     def cores_used(self) -> float:
         return self._cpu_use.cores(self._requests_s - self._holds.total_s) if self._cpu_use else 0.0
+
+    @property
+    def has_long_work(self) -> bool:
+        return self._channel is not None and self._channel.activity.has_long_work
+
+    async def cpu_times(self) -> dict[int, CpuTimes]:
+        return await asyncio.to_thread(times_of_tree, self.pid)
 
     @property
     def _requests_s(self) -> float:

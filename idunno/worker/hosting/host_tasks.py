@@ -10,7 +10,7 @@ from idunno.base.errors import NotReady
 from idunno.base.tasks import Failed, Tasks
 from idunno.worker.core.model_memory import Key
 
-Name: TypeAlias = Literal["supervise", "preload", "grow", "wake", "replace", "heal"]
+Name: TypeAlias = Literal["supervise", "preload", "grow", "wake", "replace", "heal", "threads"]
 Work: TypeAlias = Callable[[], Coroutine[None, None, None]]
 
 

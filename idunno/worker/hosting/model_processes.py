@@ -61,6 +61,9 @@ class ModelProcesses:
         self.is_single = assignment.has_one_process  # as in the latest assignment
         self.idle: list[Runner] = []
         self.signatures: dict[Runner, Signature] = {}  # the one that each process uses
+        self.threads: dict[Runner, int] = {}  # that each was loaded with; a standby is not listed
+        self.threads_variable = ""  # of the last load, as in control.Loaded
+        self.chosen_threads = 0  # for all of them, by threads/tuner.py; 0: as in core/cores.py
         self.spare: Spare | None = None  # what has the imports for the first process; None: nothing
         self.load_ms = 0  # of the last load, as in control.Loaded
         self.device: DeviceUse | None = None  # likewise
@@ -91,10 +94,26 @@ class ModelProcesses:
         """The number of processes that fill the worker's cores, or that model.toml allows."""
         if self.is_single or self._cores.slots == 1 or self._volumes.is_needed(self._key):
             return 1
+        if self.chosen_threads:
+            return min(self._cores.slots // self.chosen_threads, self.limit)
         runner, is_due = self._main, not self._cores_used or now_ms >= self._cores_at_ms + MEASURE_MS
         if not self._cores.threads and runner is not None and self.count == 1 and runner.alive and is_due:
             self._cores_used, self._cores_at_ms = runner.cores_used or self._cores_used, now_ms
-        return min(self._cores.processes(self._cores_used), self._limit or self._cores.slots)
+        return min(self._cores.processes(self._cores_used), self.limit)
+
+    @property
+    def limit(self) -> int:
+        """The most processes that model.toml and the worker's slots allow."""
+        return self._limit or self._cores.slots
+
+    def with_other_threads(self) -> list[Runner]:
+        """The processes that lack `chosen_threads`."""
+        return [runner for runner, threads in self.threads.items() if self.chosen_threads not in (0, threads)]
+
+    def measure_again(self) -> None:
+        """End `chosen_threads`. Call it when at most one process is left, which has all cores."""
+        self.chosen_threads, self._cores_used = 0, 0.0
+        self._main = next(iter(self.threads), None)
 
     def last_request_ms(self) -> int:
         """When one of them last received an online request; 0: never."""
@@ -120,6 +139,7 @@ class ModelProcesses:
         """The caller closes it."""
         self.count -= 1
         self.signatures.pop(runner, None)
+        self.threads.pop(runner, None)
 
     @property
     def may_have_standby(self) -> bool:
@@ -175,10 +195,12 @@ class ModelProcesses:
         self.count += 1
         runner: Runner | None = None
         is_heir = replaces is not None and replaces is self._main
+        threads = self.chosen_threads or self._cores.threads_of_next(
+            self._cores_used, is_first=is_heir or self.count == 1
+        )
         assignment, claims = self._assignment, ExitStack()
 
         async def load_into(runner: Runner, *, check_batching: bool, is_writable: bool = self._is_writable) -> Loaded:
-            threads = self._cores.threads_of_next(self._cores_used, is_first=is_heir or runner is self._main)
             request = Load(folder, assignment.runtime, threads, signature, check_batching)
             is_writable = is_writable or bool(settings.volumes and not spec.image)  # for the links
             role = ProcessRole(assignment.model, assignment.version, is_private, is_writable, settings)
@@ -225,6 +247,7 @@ class ModelProcesses:
             self._main = runner
         self.load_ms = loaded.took_ms
         self.device = loaded.device
+        self.threads[runner], self.threads_variable = threads, loaded.threads_variable
         if loaded.signature is not None:
             self.signatures[runner] = stored.with_digest(loaded.signature)
             self._limit = loaded.signature.processes

@@ -44,6 +44,21 @@ class Replacer:
             else:
                 await self._stop_and_start(old)
 
+    async def apply_threads(self) -> None:
+        """Replace the processes that lack the chosen threads, as far as that interrupts nothing."""
+        host, processes = self._host, self._host.processes
+        async with host.restarts.turn, host.awake():
+            for old in processes.with_other_threads():
+                if processes.is_single or old.has_long_work or not old.alive:
+                    continue
+                is_surplus = len(processes.threads) > host.processes_max
+                if not is_surplus and self._loader.try_reserve(host.key):
+                    await host.load_extra(replaces=old)
+                    self._loader.notify()
+                if len(processes.threads) > 1:
+                    old.note(f"idunno stops this process, to set the threads of each to {processes.chosen_threads}")
+                    await self.retire(old)
+
     async def retire(self, old: Runner) -> None:
         """Returns when it is gone. If it was the last one, the host starts another as soon as its
         volume allows."""

@@ -72,13 +72,14 @@ class Restarts:
         self._revisions: dict[Runner, Revision] = {}
         self._failure: tuple[object, str] = None, ""  # a revision, and why it did not load
         self._hosts: tuple[str, ...] = ()
-        self._changed, self._turn = asyncio.Event(), asyncio.Lock()
+        self._changed = asyncio.Event()
+        self.turn = asyncio.Lock()  # held while processes are replaced
         self._task: asyncio.Task[None] | None = None
         self._is_closed = self._is_healing = False
 
     @property
     def is_replacing(self) -> bool:
-        return self._turn.locked()
+        return self.turn.locked()
 
     @property
     def stops_first(self) -> bool:
@@ -150,7 +151,7 @@ class Restarts:
 
     async def replace_now(self) -> None:
         """Replace each process once. Raises ModelFailed at the first that fails."""
-        async with self._turn:
+        async with self.turn:
             for old in list(self._revisions):
                 try:
                     await self._replace(old)
@@ -161,7 +162,7 @@ class Restarts:
 
     async def replace_sick(self, old: Runner) -> None:
         """Replace one process, also while the current settings do not load. Raises IdunnoError."""
-        async with self._turn:
+        async with self.turn:
             if self._is_closed or old not in self._revisions:
                 return
             self._is_healing = True
@@ -196,7 +197,7 @@ class Restarts:
             revision = self._source.revision(self._key)
             try:
                 if not (self.error and self.stops_first):
-                    async with self._turn:
+                    async with self.turn:
                         await self._replace(old)
             except IdunnoError as error:
                 self._failure = revision, str(error)

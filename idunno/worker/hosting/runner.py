@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from idunno.base.errors import ModelFailed
 from idunno.ipc.activity import Symptom
@@ -67,6 +67,13 @@ class ProcessRole:
     is_standby: bool = False  # it has no requests and no log until `activate`
 
 
+class CpuTimes(NamedTuple):
+    """The sums over the threads of one process."""
+
+    ran_s: float
+    waited_s: float  # for a core
+
+
 NextTurn = Callable[[int], Awaitable[float]]
 """Takes the rows of a turn, waits for the next one, and returns its seconds."""
 
@@ -98,6 +105,15 @@ class Runner(Protocol):
     @property
     def last_request_s(self) -> float:
         """When the process last received an online request, by the loop's clock; 0: never."""
+        ...
+
+    @property
+    def has_long_work(self) -> bool:
+        """As in Activity."""
+        ...
+
+    async def cpu_times(self) -> dict[int, CpuTimes]:
+        """Those of the process and of each process in its container, by their ids."""
         ...
 
     async def prepare(self, runtime: str, threads: int) -> None:

@@ -63,9 +63,9 @@ def _archive(engine: Engine, name: str, package: str, dockerfile: str) -> Path:
         return engine.save(tag, Path(folder, archive.name)).rename(archive)
 
 
-def write_gguf(path: Path) -> None:
+def write_gguf(path: Path, repository: str = REPOSITORY) -> None:
     """The model, with weights of 8 bits."""
-    folder = Path(snapshot_download(REPOSITORY, allow_patterns=["*.json", "model.safetensors"]))
+    folder = Path(snapshot_download(repository, allow_patterns=["*.json", "model.safetensors"]))
     config = json.loads((folder / "config.json").read_text())
     heads = {"q_proj": config["num_attention_heads"], "k_proj": config["num_key_value_heads"]}
     writer = gguf.GGUFWriter(path, "llama")

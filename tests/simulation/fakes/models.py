@@ -86,6 +86,9 @@ class SimRunner:
     cores_used = 0.0
     last_request_s = 0.0
 
+    async def cpu_times(self):
+        return {}
+
     async def prepare(self, runtime: str, threads: int) -> None:
         raise AssertionError("these models are never timed, so they have no spare of their own")
 

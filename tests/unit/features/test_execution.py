@@ -9,7 +9,7 @@ import pytest
 from idunno.base.errors import Incompatible
 from idunno.features.execution.api import MODEL_PARTS, ModelParts
 from idunno.features.execution.service import serve_parts
-from idunno.models.hosted.execution import REPEATED_LOAD, Hint, ModelPart
+from idunno.models.hosted.execution import REPEATED_LOAD, Hint, ModelPart, ThreadChoice
 from idunno.scheduler.api.applications import ByVersion
 from idunno.worker.hosting.channels import ProcessChannel
 from tests.support.fake_cluster import node_context
@@ -70,15 +70,19 @@ async def test_the_processes_of_a_version_are_summed_over_the_workers_that_respo
         return SimpleNamespace(call=call)
 
     record = SimpleNamespace(workers=[SimpleNamespace(node=node) for node in ("n1", "n2", "old")])
-    machine = SimpleNamespace(registry=SimpleNamespace(version=lambda *_: record))
+    machine = SimpleNamespace(
+        registry=SimpleNamespace(version=lambda *_: record), roster=SimpleNamespace(name=lambda _: "n1")
+    )
     server = SimpleNamespace(register=lambda method, handler: handlers.update({method.name: handler}))
     serve_parts(
         node_context(
             cluster=SimpleNamespace(machine=machine), channels=channels, peers=SimpleNamespace(to=to), server=server
-        )
+        ),
+        lambda model, version: ThreadChoice([version], model),
     )
     assert await to("n1").call(MODEL_PARTS, ByVersion("m", 2), 1) == ModelParts(
         [ModelPart("b", 4, 0, 8.0, "", "odd"), ModelPart("a", 12, 8, 4.0, "compiled")],
         is_complete=False,
         hints=[Hint(REPEATED_LOAD, "pickle.load", "app.py", 7, 12, 4.0, 8.0)],
+        threads={"n1": ThreadChoice([2], "m")},
     )

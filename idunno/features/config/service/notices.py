@@ -45,7 +45,9 @@ def notices(
     notes, warnings = list[str](), list[str]()
     if not_set := [key[:80] for key in command.unset if without(before, key) == before]:
         warnings.append(f"the name had no setting {some_of(not_set)}; a flag of `deploy` ends only with its version")
-    if late := [name for name in (*given.env, *given.secrets) if READ_AT_START.fullmatch(name)]:
+    serving = machine.registry.find(model)
+    late = [name for name in (*given.env, *given.secrets) if READ_AT_START.fullmatch(name)]
+    if late and not (serving and serving.needs.container):
         warnings.append(f"{some_of(late)} may have no effect: variables are set after Python and NumPy have started")
     if given.secrets:
         warnings += _readers(machine, model, user)
@@ -54,7 +56,7 @@ def notices(
     if given.allow_images:
         owner = owner_of(machine, MODEL, model)
         notes.append(f"{some_of([owner, *machine.shares.co_owners(MODEL, model, owner)])} may deploy images as {model}")
-    if (serving := machine.registry.find(model)) is not None:
+    if serving is not None:
         if before.allow_images and not serving.configured.allows_images and (why := why_none(machine.roster, serving)):
             warnings.append(f"version {serving.version} stops, because {why}")
         warnings += _unused(serving, given)

@@ -49,7 +49,7 @@ class ContainerApp(RunningApp):
     ) -> None:
         files = RunFiles.in_folder(setup.folder)
         super().__init__(loop, setup.folder, min(files.toml.threads or REQUESTS_AT_ONCE, REQUESTS_AT_ONCE))
-        self._container = container
+        self._container, self.threads_variable = container, container.threads_variable
         own_timeout_s = timeouts.settings.call_s or files.toml.timeout_s
         overdue_s = OVERDUE_SHARE * (GATEWAY_TIMEOUT_S + app_timeout_s(own_timeout_s, setup.variables))
         self._server = Server(Pool(address, self._on_port_closed), address[1], files.launch.route, overdue_s)

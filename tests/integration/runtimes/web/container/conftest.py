@@ -28,13 +28,14 @@ class FakeContainer:
 
     linked_ports = ()
     has_gpus = False
+    threads_variable = ""
 
     def __init__(self):
         with socket.create_server(("127.0.0.1", 0)) as free:
             self.port = free.getsockname()[1]
         self.ends = queue.Queue()  # the runner's, with reason and status
 
-    def start(self, variables, settings, own_ports=()):
+    def start(self, variables, settings, own_ports=(), threads=0):
         self.variables = variables
         self.process = subprocess.Popen([sys.executable, *settings.command, str(self.port)], env=variables)
 
