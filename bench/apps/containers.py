@@ -1,10 +1,11 @@
-"""An app in a container on one node, against the same image with `podman run --network host`.
+"""An app in a container on one node, against the same image under `podman run` behind nginx.
 
     python -m bench apps containers [--rounds 5] [--workers N] [--port N]
 
-Both sides have one container, whose uvicorn has a worker for each core. Requests to the declared
-route share connections, and each other request gets a new one, so both kinds are measured. It needs
-wrk, and what `scripts/test --containers` installs.
+Both sides have one container, whose uvicorn has a worker for each core. nginx has one too, no
+access log, and keeps its connections to the app open. Only requests to the declared route may be
+repeated, so another route is measured too. It needs wrk, nginx, and what
+`scripts/test --containers` installs.
 """
 
 from __future__ import annotations
@@ -18,12 +19,13 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from bench.apps.hosting import CORES, Server
+from bench.peers.nginx import nginx
 from bench.support.online_load import HttpCluster, family, in_turn, median
 from tests.containers.engine import Engine, web_image_with, write_files
 
 CONNECTIONS = 16
 BURST_S = 5  # the requests that are open at its end do not count
-TARGETS = {2: 0.8, 20: 0.95}  # by the milliseconds of a request
+TARGETS = {2: 0.9, 20: 0.97}  # by the milliseconds of a request
 ROUTES = {"declared": "/predict", "another": "/other"}
 APP = """
 import time
@@ -79,7 +81,7 @@ def print_memory(cluster: HttpCluster) -> None:
 
 
 def print_rates(cluster: HttpCluster, port: int, baseline: int, rounds: int) -> None:
-    print("| App | Route | idunno, a second | `--network host` | Ratio | Target | CPU µs a request |")
+    print("| App | Route | idunno, a second | nginx | Ratio | Target | CPU µs a request, without nginx |")
     print("| --- " * 7 + "|")
     for ms, target in TARGETS.items():
         for title, route in ROUTES.items():
@@ -109,7 +111,8 @@ def main() -> None:
         project = write_files(engine.folder / "project", files)
         baseline = start_baseline(engine, project, args.port + 2)
         cluster.command("deploy", "bench", str(project), "--container", "--route", "/predict", timeout_s=600)
-        print_rates(cluster, args.port + 2, baseline, args.rounds)
+        with nginx(engine.folder, f"127.0.0.1:{args.port + 2}", args.port + 3, CORES):
+            print_rates(cluster, args.port + 3, baseline, args.rounds)
         print_memory(cluster)
 
 
