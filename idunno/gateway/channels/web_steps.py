@@ -35,6 +35,7 @@ class WebSteps:
         self.tunnels = ProcessTunnels(lambda frame, data: outbox.put(encode(frame), [data]))
         self.in_flight: dict[int, InferenceRequest] = {}
         self.open = 0  # requests and background tasks, as the process last reported
+        self.has_container = False
         self._waiting = self._bytes = 0  # of the steps whose response has not begun
         self._heard_at = self._gathers_from = 0.0
         self._request_s = 0.0  # the CPU time of a request, while the process is saturated
@@ -51,8 +52,9 @@ class WebSteps:
 
     def gather_s(self) -> float:
         """How long responses may lie unread, while the process works off half of its backlog.
-        Waking for each costs more CPU time, which the app then lacks."""
-        if self.tunnels.receivers or self._heard_at < self._gathers_from:
+        Waking for each costs more CPU time, which the app then lacks. Not for a container,
+        whose workers each have only a part of the backlog, and would run out of it."""
+        if self.has_container or self.tunnels.receivers or self._heard_at < self._gathers_from:
             return 0.0
         seconds = self._request_s * ((self._waiting - 1) // 2)
         return min(seconds, GATHER_MAX_S) if seconds >= GATHER_MIN_S and self._request_s < GATHER_MAX_S else 0.0

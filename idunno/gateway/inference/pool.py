@@ -54,6 +54,7 @@ class ReplicaPool:
         self.idle: list[LocalChannel] = []
         self.replicas = replicas
         self.route: ModelRoute | None = None  # None: this version does not serve
+        self._has_container = False
         self.is_stepwise = self.is_engine = self.flush_scheduled = False
         self.reported_stuck = 0  # the number of stuck local channels, as announced to other gateways
         self.batches = 0
@@ -68,6 +69,7 @@ class ReplicaPool:
         self.route = route
         signature = self.queue.signature = None if route is None else route.signature
         self.is_engine = signature is not None and signature.is_engine
+        self._has_container = signature is not None and signature.has_container
         self._slots = signature.concurrency if signature and (signature.kind == "gguf" or self.is_engine) else 0
         self.is_stepwise = route is not None and route.is_stepwise
         self.replicas.update(() if route is None else route.holders, self._outbound.announced(self.key))
@@ -115,6 +117,7 @@ class ReplicaPool:
                 if replica is not None and _web_load(replica) + 1 <= load:
                     self.send_to(replica.node, opening, now)
                     return True
+        channel.web.has_container = self._has_container  # a channel can open before its route is known
         channel.send_web(opening)
         return False
 

@@ -31,3 +31,11 @@ def test_gathering_pauses_when_it_has_left_the_process_idle():
     assert steps.gather_s() == 0
     gather(steps, 1, now=1.0 + GATHER_PAUSE_S)
     assert steps.gather_s() > 0
+
+
+def test_the_responses_of_a_container_are_read_at_once():
+    steps = WebSteps(SimpleNamespace(try_send=lambda *packet: True), 0)
+    steps.has_container = True
+    steps.with_waits(CallLoad([0.01] * 50, 0.1, 0.0))
+    send(steps, 8, now=1.0)
+    assert steps.gather_s() == 0
