@@ -5,7 +5,8 @@
 The image has MiniLM in PyTorch behind FastAPI, or with `web` only FastAPI. Its first deploy is
 compared with `podman save`, `podman load` into an empty store, and a start. A deploy after a change
 of one line is compared with `podman build` and a start. A deploy's time is that of the whole
-command, and a start lasts until the first response. Disk space is measured after each deploy.
+command, which also waits for the former version's shutdown. A start by hand lasts until the first
+response. Disk space is measured after each deploy.
 
 The cluster has one node, since more would share the same cores and disk. It needs what
 `scripts/test --containers` needs, and about 10 GB of disk.

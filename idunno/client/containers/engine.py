@@ -112,7 +112,8 @@ class Engine:
         return int(answer) if answer.isdecimal() else 0
 
     async def layer_folders(self, reference: str) -> list[Path]:
-        """Where the overlay driver has the files of an image's layers."""
+        """Where the overlay driver has the files of an image's layers. With another driver, the
+        paths mean nothing."""
         lines: list[str] = []
         folders = 'split (print .GraphDriver.Data.UpperDir ":" .GraphDriver.Data.LowerDir) ":"'
         template = "{{range .}}{{range " + folders + "}}" + _ANSWER + "{{println .}}{{end}}{{end}}"

@@ -101,7 +101,7 @@ class ImageMaker:
                 await engine.pull(reference, self._platform, self.deadline(SILENCE_S), on_line)
             if (local := await engine.image(reference)) is None:
                 raise InvalidArgument(f"{engine.name} has no image {reference} after the pull: give its whole name")
-        # Only the archive shows the platforms. Docker's containerd store reports its own, or none.
+        # Only the image itself shows the platforms. Docker's containerd store may report its own.
         image = await self._read(engine, local.reference)
         if image.architecture != self.architecture:
             pull = f"`{engine.name} pull --platform {self._platform} {reference}`"

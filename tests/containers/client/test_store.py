@@ -52,6 +52,7 @@ def test_a_changed_file_or_a_link_out_of_the_layer_is_refused(files, tmp_path):
     (files / "value").write_text("x" * 16)
     with pytest.raises(InvalidArgument):
         contents(image)
+    files.chmod(0o755)
     (files / "value").unlink()
     (files / "value").symlink_to(outside)
     with pytest.raises(InvalidArgument):
