@@ -11,7 +11,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.client.containers.engine import Engine
 from idunno.models.fetched.layers import read_paths
 from idunno.models.images.archive import read_archive
-from tests.containers.client.test_podman import make
+from tests.containers.client.making import make
 
 pytestmark = pytest.mark.core
 
