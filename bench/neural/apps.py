@@ -12,14 +12,16 @@ one for each core. `--jobs` also compares the query rates of two jobs. It needs 
 from __future__ import annotations
 
 import argparse
+import itertools
 import json
 import statistics
 import time
 import urllib.request
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import numpy as np
 
@@ -31,13 +33,15 @@ from tests.cluster.harness import is_listening, until
 from tests.containers.engine import Engine, write_files
 
 CONNECTIONS = 2 * CORES
-BURST_S = 2
+BURST_S = 1.5
 SETTLE_S = 60
 JOB_S = 20
+_NUMBERS = itertools.count(1)
+HEADERS = {"Content-Type": "application/json"}
 
 
 def ask(url: str, body: bytes) -> bytes:
-    request = urllib.request.Request(url, body, {"Content-Type": "application/json"})
+    request = urllib.request.Request(url, body, HEADERS)
     with urllib.request.urlopen(request, timeout=60) as response:
         return response.read()
 
@@ -48,10 +52,14 @@ def rate(urls: list[str], body: bytes, seconds: float = BURST_S) -> float:
     began_s = time.monotonic()
 
     def client(url: str) -> int:
-        count = 0
-        while time.monotonic() < began_s + seconds:
-            ask(url, body)
-            count += 1
+        count, parts = 0, urlsplit(url)
+        with closing(HTTPConnection(parts.netloc, timeout=60)) as connection:
+            while time.monotonic() < began_s + seconds:
+                connection.request("POST", parts.path, body, HEADERS)
+                response = connection.getresponse()
+                content = response.read()
+                assert response.status == 200, content
+                count += 1
         return count
 
     with ThreadPoolExecutor(len(urls)) as pool:
@@ -70,24 +78,23 @@ class Case:
         self._single_threaded = [self._run(port, f"--env={app.threads_variable}=1") for port in ports[1:]]
         until(lambda: all(map(is_listening, ports)), "the peers", timeout_s=120)
 
-    @contextmanager
-    def pair(self, *options: str) -> Iterator[list[str]]:
-        """Two deployments, whose responses are those of the peer."""
-        names = ["first", "second"]
+    def deploy_pair(self, *options: str) -> list[str]:
+        """Two deployments. Earlier ones go only afterwards, so that the node keeps their layers."""
+        earlier = [row["model"] for row in self._cluster.json("models")]
+        names = [f"app{next(_NUMBERS)}" for _ in range(2)]
         for name in names:
             self._cluster.command("deploy", name, "image:localhost/bench", *options, timeout_s=900)
-        yield names
-        for name in names:
-            self._check_response(name)
+        for name in earlier:
             self._cluster.command("undeploy", name, "--yes")
+        return names
 
     def compare(self, title: str, names: list[str], *, is_tuned: bool) -> None:
         ours = [self._url(name) for name in names] * CONNECTIONS
         sides = [ours, [self._default] * CONNECTIONS]
         if is_tuned:
             sides.append(self._single_threaded * (len(ours) // CORES))
-        for urls in sides:
-            rate(urls, self._app.body, 0.1)
+        for name in names:
+            self._check_response(name)
         rounds = [[rate(urls, self._app.body) for urls in sides] for _ in range(self._rounds)]
         here, *peers = map(statistics.median, zip(*rounds, strict=True))
         rates = " / ".join(f"{one:.1f}" for one in peers)
@@ -95,11 +102,12 @@ class Case:
         print(f"| {title} | {here:.1f} | {rates} | {here / max(peers):.2f} | {threads} |", flush=True)
 
     def settle(self, names: list[str]) -> None:
+        rate(self._single_threaded, self._app.body, 0.1)  # their first requests are slow
         until_s = time.monotonic() + SETTLE_S
         urls, seen = [self._url(name) for name in names] * CONNECTIONS, []
         with ThreadPoolExecutor(1) as pool:  # the load must not pause for a command
             while time.monotonic() < until_s and not (len(seen) >= CORES and set(seen) == {1}):
-                burst = pool.submit(rate, urls, self._app.body, 2 * BURST_S)
+                burst = pool.submit(rate, urls, self._app.body, 3 * BURST_S)
                 seen = [threads for name in names for threads in self._threads(name)]
                 burst.result()
 
@@ -138,15 +146,15 @@ class Case:
 
 
 def measure(case: Case, title: str, route: str, *, with_jobs: bool) -> None:
-    with case.pair() as names:
-        case.compare(f"{title} | one with state", names[:1], is_tuned=False)
-        case.compare(f"{title} | two with state", names, is_tuned=False)
-    with case.pair("--route", route) as names:
-        for count, word in enumerate(("one", "two"), 1):
-            case.settle(names[:count])
-            case.compare(f"{title} | {word} stateless", names[:count], is_tuned=True)
-        if with_jobs:
-            case.run_jobs(f"{title} | two jobs", names)
+    names = case.deploy_pair()
+    case.compare(f"{title} | one with state", names[:1], is_tuned=False)
+    case.compare(f"{title} | two with state", names, is_tuned=False)
+    names = case.deploy_pair("--route", route)
+    for count, word in enumerate(("one", "two"), 1):
+        case.settle(names[:count])
+        case.compare(f"{title} | {word} stateless", names[:count], is_tuned=True)
+    if with_jobs:
+        case.run_jobs(f"{title} | two jobs", names)
 
 
 def main() -> None:

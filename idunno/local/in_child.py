@@ -74,14 +74,15 @@ class _Child:
         self._lifeline = open(held, "wb", buffering=0)  # noqa: SIM115 - closed by `end`
         _children.add(self)
         paths = os.pathsep.join(os.path.abspath(path) for path in sys.path if isinstance(path, str))
-        own = {"PYTHONPATH": paths, "PYTHONUNBUFFERED": "1", **dict.fromkeys(THREAD_VARIABLES, str(threads))}
+        defaults = {**VARIABLES, **HASH_SEED, **dict.fromkeys(THREAD_VARIABLES, str(threads))}
+        own = {"PYTHONPATH": paths, "PYTHONUNBUFFERED": "1", "OMP_NUM_THREADS": str(threads)}
         try:
             self._process = subprocess.Popen(
                 [sys.executable, "-P", "-c", _START, str(theirs.fileno()), str(lifeline)],
                 stdin=subprocess.DEVNULL,
                 stdout=2,  # the parent's may be a protocol, or its result
                 pass_fds=(theirs.fileno(), lifeline),
-                env={**VARIABLES, **HASH_SEED, **without_login(), **own},
+                env={**defaults, **without_login(), **own},
                 start_new_session=True,  # Ctrl-C is for the parent
             )
         finally:

@@ -260,7 +260,7 @@ def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
     MLFLOW_TRACKING_URI, with your credentials. sdfs:NAME is a stored file or folder.
 
     A redeploy of an app keeps how it is built and started, such as --web, --route, --task,
-    --container and --command. Other options are for this version only, and override the lasting
+    --container and --command. Other options are for this version only, and override the persistent
     settings of `idunno config`.
 
     Before a new version serves, it answers a sample of the serving version's recent rows. If it

@@ -50,7 +50,7 @@ async def choose_container(client: Base, request: DeployRequest) -> bool:
     if is_remembered or request.project.container or implies_container(path_of(request)):
         raise PermissionDenied(
             f"{request.model} would run in a container, but a node builds and pulls no images: run `idunno deploy` on "
-            "your own machine, where `--no-container` ends a name's use of containers"
+            "your own machine, where `--no-container` ends a deployment's use of containers"
         )
     return is_container(request, is_remembered=False)
 

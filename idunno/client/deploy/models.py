@@ -169,7 +169,7 @@ class Models(Base):
         cluster does by a `rule` (see `set_rule`). Drift is measured against the table `reference`,
         without the columns in `reference_exclude` (see `set_reference`).
 
-        A web app has one process, unless `route`, several workers or its own files promise that it
+        A web app has one process, unless `route`, several workers or its own files declare that it
         works with replicas: see `idunno docs web-apps`.
 
         It runs only on nodes that have all labels in `require`, and with `device="gpu"` on a GPU

@@ -43,7 +43,9 @@ class _Changes(TypedDict, total=False):
     unset: tuple[str, ...]
 
 
-@command("config", section=Section.MODELS, brief="lasting settings", example="idunno config churn --env THRESHOLD=0.2")
+@command(
+    "config", section=Section.MODELS, brief="persistent settings", example="idunno config churn --env THRESHOLD=0.2"
+)
 @click.argument("model", type=TEXT, metavar="NAME")
 @repeated(
     "--env",

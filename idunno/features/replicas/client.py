@@ -50,7 +50,7 @@ def choose(
 
     has_sessions = launch.container is not None and launch.container.framework
     if was_replicated and not counts.allow_only_one and not has_sessions:
-        conflict = ONE_IN_COMMAND if launch.workers == 1 else "nothing promises that it keeps no state"
+        conflict = ONE_IN_COMMAND if launch.workers == 1 else "nothing declares it stateless"
         warning = (
             f"{REPLICATED}, because the serving version has them, although {conflict}: "
             "deploy it with `--workers 1` for one process, or with `--workers N` to confirm the replicas"

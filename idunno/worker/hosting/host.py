@@ -213,9 +213,9 @@ class ModelHost:
         """Replace one process. Raises IdunnoError."""
         await self._tasks.join("heal", partial(self.restarts.replace_sick, sick))
 
-    async def apply_threads(self) -> None:
-        """Replace the processes that lack `chosen_threads`. Raises IdunnoError."""
-        await self._tasks.join("threads", self._replacer.apply_threads)
+    async def apply_threads(self, processes: int) -> None:
+        """As Replacer.apply_threads. Raises IdunnoError."""
+        await self._tasks.join("threads", partial(self._replacer.apply_threads, processes))
 
     async def acquire(self) -> Runner:
         """A process with the model loaded, for one task that keeps the model `awake`. The caller
@@ -335,9 +335,8 @@ class ModelHost:
             self._on_change(self)
 
     def _on_task_failed(self, name: str, error: BaseException) -> None:
-        if not isinstance(
-            error, IdunnoError if name in ("replace", "heal", "threads") else NotReady
-        ):  # its waiters get these
+        expected = IdunnoError if name in ("replace", "heal", "threads") else NotReady  # its waiters get these
+        if not isinstance(error, expected):
             log.critical("model host failed", extra={"model": self.assignment.model}, exc_info=error)
             if name == "supervise" and "failed" in TRANSITIONS[self.state]:  # else the deploy would wait forever
                 self.error = f"idunno itself failed: {type(error).__name__}: {error}"
@@ -570,7 +569,7 @@ class ModelHost:
         """End the idle processes, and give back memory and files."""
         idle, self.processes.idle = self.processes.idle, []
         await for_each(idle, self.end_process, len(idle))
-        self.processes.chosen_threads = 0
+        self.processes.drop_choice()
         await self._loader.standby.end(self.key)
         self._loader.release(self.key, self)
         self._files.release()

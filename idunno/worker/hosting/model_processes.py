@@ -110,10 +110,18 @@ class ModelProcesses:
         """The processes that lack `chosen_threads`."""
         return [runner for runner, threads in self.threads.items() if self.chosen_threads not in (0, threads)]
 
-    def measure_again(self) -> None:
-        """End `chosen_threads`. Call it when at most one process is left, which has all cores."""
-        self.chosen_threads, self._cores_used = 0, 0.0
-        self._main = next(iter(self.threads), None)
+    def choose_threads(self, threads: int) -> None:
+        """One process with all cores is how every model starts, so that ends the choice."""
+        if self.chosen_threads or threads < self._cores.slots or threads not in self.threads.values():
+            self.chosen_threads = threads
+        if threads == self._cores.slots and self.count == 1 and not self.with_other_threads():
+            self.drop_choice()
+
+    def drop_choice(self) -> None:
+        """Leave the threads of further processes to core/cores.py again."""
+        if self.chosen_threads:
+            self.chosen_threads, self._cores_used = 0, 0.0
+            self._main = max(self.threads, key=self.threads.__getitem__, default=None)
 
     def last_request_ms(self) -> int:
         """When one of them last received an online request; 0: never."""
@@ -194,10 +202,11 @@ class ModelProcesses:
             return standby
         self.count += 1
         runner: Runner | None = None
+        if self.is_single or settings.volumes:
+            self.drop_choice()
         is_heir = replaces is not None and replaces is self._main
-        threads = self.chosen_threads or self._cores.threads_of_next(
-            self._cores_used, is_first=is_heir or self.count == 1
-        )
+        is_first = is_heir or self.count == 1
+        threads = self.chosen_threads or self._cores.threads_of_next(self._cores_used, is_first=is_first)
         assignment, claims = self._assignment, ExitStack()
 
         async def load_into(runner: Runner, *, check_batching: bool, is_writable: bool = self._is_writable) -> Loaded:

@@ -6,6 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from idunno.base.errors import ModelFailed
+from idunno.base.tasks import for_each
 from idunno.models.hosted.stopping import WORK_S
 from idunno.worker.hosting.host_tasks import HostTasks
 from idunno.worker.hosting.loads import ModelLoader
@@ -44,20 +45,22 @@ class Replacer:
             else:
                 await self._stop_and_start(old)
 
-    async def apply_threads(self) -> None:
-        """Replace the processes that lack the chosen threads, as far as that interrupts nothing."""
+    async def apply_threads(self, wanted: int) -> None:
+        """One step towards `wanted` processes with the chosen threads. They start first, so that no
+        capacity is lost. If memory is short, one old process ends before its replacement starts."""
         host, processes = self._host, self._host.processes
-        async with host.restarts.turn, host.awake():
-            for old in processes.with_other_threads():
-                if processes.is_single or old.has_long_work or not old.alive:
-                    continue
-                is_surplus = len(processes.threads) > host.processes_max
-                if not is_surplus and self._loader.try_reserve(host.key):
-                    await host.load_extra(replaces=old)
-                    self._loader.notify()
-                if len(processes.threads) > 1:
-                    old.note(f"idunno stops this process, to set the threads of each to {processes.chosen_threads}")
-                    await self.retire(old)
+        async with host.restarts.turn:
+            if host.state != "ready" or self._loader.memory.models[host.key].draining:
+                return
+            async with host.awake():
+                outdated = processes.with_other_threads()
+                missing = range(wanted + len(outdated) - processes.count)
+                await for_each(missing, lambda _: self._add_if_it_fits(), len(missing))
+                if len(processes.threads) >= wanted + len(outdated):
+                    await self._retire_for_speed(outdated)
+                elif len(processes.threads) == processes.count:  # else one still loads
+                    await self._retire_for_speed([one for one in outdated if not one.has_long_work][:1])
+                    await self._add_if_it_fits()
 
     async def retire(self, old: Runner) -> None:
         """Returns when it is gone. If it was the last one, the host starts another as soon as its
@@ -69,6 +72,26 @@ class Replacer:
         except TimeoutError:
             is_withdrawn = False  # its task is given back, and releases it
         await (self._host.end_process(old) if is_withdrawn else old.close())
+
+    async def _add_if_it_fits(self) -> None:
+        key = self._host.key
+        if not self._loader.has_room_for(key):
+            await self._loader.evict_idle_for(key)
+        if self._loader.try_reserve(key):
+            await self._host.load_extra()
+            self._loader.notify()
+
+    async def _retire_for_speed(self, runners: list[Runner]) -> None:
+        """Whether each may end is known only once its task has."""
+        processes = self._host.processes
+        for old in runners:
+            if not await self._queue.withdraw(old):
+                continue
+            if processes.is_single or old.has_long_work or len(processes.threads) < 2:
+                await self._host.release(old, done=False)
+            else:
+                old.note(f"idunno stops this process, to set the threads of each to {processes.chosen_threads}")
+                await self._host.end_process(old)
 
     async def _stop_and_start(self, old: Runner) -> None:
         if await self._queue.withdraw(old):

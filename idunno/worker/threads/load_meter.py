@@ -50,7 +50,7 @@ class LoadMeter:
             now, before = times[pid], self._before[pid]
             used.append(max(0.0, now.ran_s - before.ran_s) / seconds)
             wanted.append(used[-1] + (now.waited_s - before.waited_s) / seconds)
-        reported_s = max(self._reports, seconds - 1)  # the gateway's seconds are not aligned with ours
+        reported_s = max(1, self._reports, seconds - 1)  # the gateway's seconds are not aligned with ours
         busy, waiting = self._busy_us / 1e6 / reported_s, self._waited_us / 1e6 / reported_s
         requests = busy + waiting if busy >= HIGH_LOAD else busy  # else the scheduler adds no process
         load = Load(sum(used), max(used), max(wanted), requests, self._responses / reported_s)

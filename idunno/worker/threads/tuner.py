@@ -26,7 +26,7 @@ from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.loads import ModelLoader
 from idunno.worker.hosting.runner import CpuTimes
 from idunno.worker.threads.load_meter import Load, LoadMeter
-from idunno.worker.threads.policy import ALONE, BUSY_CORES, Period, ThreadPolicy
+from idunno.worker.threads.policy import BUSY_CORES, Period, ThreadPolicy
 
 log = logging.getLogger("idunno.worker")
 
@@ -65,8 +65,10 @@ class ThreadTuner:
         return ThreadChoice(sorted(threads, reverse=True), self._why_fixed(host) or self._why_chosen(host))
 
     async def check_for_ever(self) -> None:
+        if self._cores.slots == 1 or self._cores.threads:
+            return
         checked_s = _now_s()
-        while self._cores.slots > 1 and not self._cores.threads:
+        while True:
             await asyncio.sleep(until_beat_s(PERIOD_S))
             if (seconds := _now_s() - checked_s) > PERIOD_S / 2:
                 checked_s += seconds
@@ -74,7 +76,9 @@ class ThreadTuner:
 
     async def _check(self, seconds: float) -> None:
         hosts = [self._hosts[key] for key in self._loader.memory.resident if key in self._hosts]
-        self._apps = {host: app for host, app in self._apps.items() if host in hosts}
+        for host in [host for host in self._apps if host not in hosts or self._why_fixed(host)]:
+            del self._apps[host]
+            host.processes.drop_choice()
         active = [host for host in hosts if host in self._apps or self._has_worked(host, seconds)]
         loads = await self._measure(active if any(map(self._is_adjustable, active)) else [], seconds)
         for host in filter(self._is_adjustable, loads):
@@ -97,35 +101,33 @@ class ThreadTuner:
         return loads
 
     def _period(self, host: ModelHost, load: Load, rivals: tuple[float, ...], seconds: float) -> Period:
-        model = self._loader.memory.models[host.key]
-        fitting = model.processes + self._loader.room() // model.need
-        processes_max = min(fitting, host.processes.limit)
-        if not self._has_tasks(host):
-            return Period(seconds, load.cores, load.requests, load.rate, processes_max, rivals)
-        tasks = math.inf if model.tasks > host.processes.count else model.tasks
-        return Period(seconds, load.cores, load.requests + tasks, 0.0, processes_max, rivals)
+        processes, requests, rate = host.processes, load.requests, load.rate
+        if self._has_tasks(host):
+            tasks = self._loader.memory.models[host.key].tasks
+            requests += math.inf if tasks > processes.count else tasks
+        if self._has_tasks(host) or processes.with_other_threads():
+            rate = 0.0
+        return Period(seconds, load.cores, requests, rate, min(self._fitting(host), processes.limit), rivals)
 
     def _adjust(self, host: ModelHost, app: _App, period: Period) -> None:
-        processes = host.processes
-        if host.restarts.is_pending or not self._can_restart(host):
+        if host.restarts.is_pending or self._fitting(host) < 2:
             return
         app.policy.observe(period, self._loader.memory.models[host.key].load_ms / 1000, _now_s())
-        threads = app.policy.choice.threads
-        if processes.chosen_threads or threads < self._cores.slots:
-            processes.chosen_threads = threads
-        if processes.with_other_threads():
+        host.processes.choose_threads(app.policy.choice.threads)
+        if any(not runner.has_long_work for runner in host.processes.with_other_threads()):
             app.rests_until_s = math.inf
             self._background.begin(self._apply(host, app), f"threads of model {host.key[0]}")
-        elif processes.chosen_threads == self._cores.slots and processes.count == 1:
-            processes.measure_again()
 
     async def _apply(self, host: ModelHost, app: _App) -> None:
+        rest_s = RETRY_S
         try:
-            await host.apply_threads()
-            app.rests_until_s = _now_s() + PERIOD_S  # the current period has the restart in it
+            await host.apply_threads(app.policy.choice.processes)
+            rest_s = PERIOD_S  # the current period has the restart in it
         except IdunnoError as error:
             log.warning("threads not changed", extra={"model": host.key[0], "error": without_lines(str(error))})
-            app.rests_until_s = _now_s() + RETRY_S
+            host.processes.drop_choice()  # or a restart after a crash would fail too
+        finally:
+            app.rests_until_s = _now_s() + rest_s
 
     def _has_tasks(self, host: ModelHost) -> bool:
         return any(runner not in host.processes.idle for runner in host.processes.signatures)
@@ -135,8 +137,13 @@ class ThreadTuner:
         last_ms = max(model.task_ms, host.processes.last_request_ms())
         return model.tasks > 0 or last_ms >= self._loader.now_ms() - 1000 * seconds
 
-    def _can_restart(self, host: ModelHost) -> bool:
-        return host.processes.count > 1 or self._loader.memory.fits(host.key, self._loader.available())
+    def _fitting(self, host: ModelHost) -> int:
+        """How many of its processes fit into memory, if idle models give way as the keeper asks."""
+        memory, available = self._loader.memory, self._loader.available()
+        model = memory.models[host.key]
+        idle = memory.idle_victims(host.key, self._loader.now_ms(), available)
+        room = memory.room(available) + sum(memory.models[key].reserved for key in idle)
+        return model.processes + room // model.need
 
     def _is_adjustable(self, host: ModelHost) -> bool:
         return host.state == "ready" and host.assignment.runtime == WEB and not self._why_fixed(host)
@@ -154,10 +161,10 @@ class ThreadTuner:
 
     def _why_chosen(self, host: ModelHost) -> str:
         if (app := self._apps.get(host)) is None:
-            return ALONE
-        if not self._can_restart(host):
+            return "the default"
+        if self._fitting(host) < 2:
             return "a change of threads needs memory for a second process"
-        threads, why = app.policy.choice
+        _, threads, why = app.policy.choice
         return f"changing to {threads} for each, because {why}" if host.processes.with_other_threads() else why
 
 

@@ -33,7 +33,7 @@ from idunno.scheduler.core.common.messages import (
 from idunno.wire.calls import Empty, Method
 from idunno.worker.agent import Agent, WorkerConfig
 from idunno.worker.core.process_spec import PLAIN_PROCESS, ProcessSpec
-from idunno.worker.hosting.runner import ModelDied, ProcessRole, Runner, RunnerFactory
+from idunno.worker.hosting.runner import CpuTimes, ModelDied, ProcessRole, Runner, RunnerFactory
 from tests.support.worker import MemoryFiles, assigned_models, rng, until
 
 ME = NodeId("00000000000000aa")
@@ -126,6 +126,13 @@ class FakeRunner:
         self.last_request_s, self.cores_used, self.task_threads = 0.0, world.cores_used, 0
         self.on_exit: Callable[[bool], None] = lambda had_requests: None
         self.ending: asyncio.Future[TaskResult] | None = None
+        self.has_long_work = False
+
+    async def cpu_times(self):
+        return {id(self): CpuTimes(asyncio.get_running_loop().time() * self.cores_used, 0.0)}
+
+    def note(self, line: str) -> None:
+        self.world.notes.append(line)
 
     @property
     def memory_bytes(self) -> int:
@@ -145,7 +152,8 @@ class FakeRunner:
             raise ModelDied("model m died: signal 8 (floating point exception)", "signal 8", killed=False)
         if self.world.load_errors:
             raise self.world.load_errors.pop(0)
-        return Loaded("x -> y", request.signature or self.world.signature, self.world.load_ms.get(role.model, 0))
+        took_ms = self.world.load_ms.get(role.model, 0)
+        return Loaded("x -> y", request.signature or self.world.signature, took_ms, None, self.world.threads_variable)
 
     async def self_test(self, *, timeout_s: float) -> bool:
         return True
@@ -202,6 +210,8 @@ class Processes:
         self.loads: list[str] = []
         self.may_load = asyncio.Event()
         self.may_load.set()
+        self.notes: list[str] = []
+        self.threads_variable = ""
         self.surveyed = Surveyed()
         self.plan = b""
         self.load_ms: dict[str, int] = {}  # by model

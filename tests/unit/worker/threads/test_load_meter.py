@@ -1,0 +1,31 @@
+import pytest
+
+from idunno.scheduler.core.common.messages import Demand
+from idunno.worker.hosting.runner import CpuTimes
+from idunno.worker.threads.load_meter import LoadMeter
+
+
+@pytest.mark.parametrize(
+    ("processes", "has_rivals", "is_parallel"),
+    [
+        pytest.param([CpuTimes(1.6, 0)], False, True, id="threads"),
+        pytest.param([CpuTimes(1, 0), CpuTimes(1, 0)], True, False, id="two workers"),
+        pytest.param([CpuTimes(0.9, 0.8)], False, False, id="threads that share the GIL"),
+        pytest.param([CpuTimes(0.9, 0.8)], True, True, id="threads beside a rival"),
+    ],
+)
+def test_which_apps_compute_in_several_threads(processes, has_rivals, is_parallel):
+    meter = LoadMeter()
+    meter.end_period(dict.fromkeys(range(len(processes)), CpuTimes(0, 0)), 1)
+    assert meter.end_period(dict(enumerate(processes)), 1).is_parallel(has_rivals=has_rivals) == is_parallel
+
+
+def test_the_start_of_a_process_is_no_load():
+    assert LoadMeter().end_period({7: CpuTimes(20, 0)}, 3).cores == 0
+
+
+@pytest.mark.parametrize(("busy_us", "requests"), [(1_000_000, 4), (200_000, 0.2)])
+def test_waiting_requests_count_only_if_the_app_is_busy(busy_us, requests):
+    meter = LoadMeter()
+    meter.count(Demand("app", 1, calls_us=busy_us, waited_us=3_000_000))
+    assert meter.end_period({}, 1).requests == requests
