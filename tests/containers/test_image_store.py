@@ -43,11 +43,10 @@ async def test_only_missing_layers_are_fetched_and_unused_ones_go(worker: Worker
     assert unpacked(tmp_path) == []
 
 
-async def test_a_forged_layer_leaves_nothing_although_podman_has_begun(worker: Worker, tmp_path: Path) -> None:
-    padded = NEW + bytes(100 * 10**6)  # its verification takes a while
+async def test_a_forged_layer_is_refused_although_podman_has_its_digest(worker: Worker, tmp_path: Path) -> None:
     async with worker.held(version_of(BASE)):
         with pytest.raises(Unresolvable):
-            await worker.load(version_of(BASE, OLD) | {layer_path(sha(BASE)): padded})
+            await worker.load(version_of(BASE, OLD) | {layer_path(sha(BASE)): NEW})
         await worker.images.sweep()
         assert unpacked(tmp_path) == ["base"]
 

@@ -99,9 +99,7 @@ class Images:
                     return
                 await self._make_room(image)
                 await self._fetch_missing(image, on_step)
-                if image.id in self._store.loaded:  # only its blocks differ
-                    await self._store.verify(image)
-                else:
+                if image.id not in self._store.loaded:  # else only its blocks differ
                     on_step("unpacking the image")
                     await self._store.add(image)
                 await self._store.tidy()

@@ -1,7 +1,6 @@
 """Podman's image store, with a record of each image in it.
 
-Rule 1: An image counts only while it has a LOADED record, which is written after all is verified
-        and synced.
+Rule 1: An image counts only while it has a LOADED record, which is written after all is synced.
 Rule 2: While it is loaded or removed, its record is PARTIAL. `tidy` removes such an image with its
         layers, so a crash or an error needs no other repair.
 Rule 3: A record changes only by a rename, so that a full disk cannot damage it."""
@@ -24,7 +23,7 @@ from idunno.models.images.config import slow_transfer_s
 from idunno.sandbox.containers.podman import GIVEN, REMOVAL_S, Podman
 from idunno.sandbox.host.limits import DISK_QUOTA_MIN, DISK_RESERVE
 from idunno.worker.images.layout import Layout, bare_config
-from idunno.worker.images.versions import StoredLayer, VersionImage, verify_layer
+from idunno.worker.images.versions import StoredLayer, VersionImage
 
 LOADED: Final = ".loaded"
 PARTIAL: Final = ".partial"
@@ -57,22 +56,19 @@ class ImageStore:
     async def free_bytes(self) -> int:
         return (await in_thread(shutil.disk_usage, self.folder.parent)).free
 
-    async def verify(self, image: VersionImage) -> None:
-        """Check its missing layers, which are in `layout`. Raises Unresolvable."""
-        for layer in self.missing(image):
-            await in_thread(verify_layer, self.layout.blob(layer.digest), layer.digest)
-
     async def add(self, image: VersionImage) -> None:
-        """Load an image whose missing layers are in `layout`, and `verify` it meanwhile. Podman
-        stores no blob under a wrong digest, but does not read one whose digest it already has."""
+        """Load an image whose missing layers are in `layout`."""
         self.is_tidy = False
         await in_thread(self._write_partial, image)
-        unpacking = asyncio.create_task(self._unpack(image))
+        pulling = asyncio.create_task(self._pull(image.config_bytes, image.layers))
         try:
-            await self.verify(image)
-            await unpacking
+            while not pulling.done():  # small and sparse files take more room than their layer does
+                if await self.free_bytes() < DISK_RESERVE:
+                    raise NoRoom("the worker's disk became full while the image was unpacked: free some of it")
+                await asyncio.wait([pulling], timeout=DISK_CHECK_S)
+            pulling.result()
         finally:
-            await abandon(unpacking)
+            await abandon(pulling)
         await in_thread(self.layout.remove)  # first, so that the sync need not write it
         await in_thread(sync_file_system, str(self.folder))
         await in_thread(self._rename, image.id, PARTIAL, LOADED)
@@ -103,17 +99,6 @@ class ImageStore:
                 await self._remove_unrecorded(await self._listed())
         await in_thread(self._delete_stale)
         self.is_tidy = True
-
-    async def _unpack(self, image: VersionImage) -> None:
-        pulling = asyncio.create_task(self._pull(image.config_bytes, image.layers))
-        try:
-            while not pulling.done():  # small and sparse files take more room than their layer does
-                if await self.free_bytes() < DISK_RESERVE:
-                    raise NoRoom("the worker's disk became full while the image was unpacked: free some of it")
-                await asyncio.wait([pulling], timeout=DISK_CHECK_S)
-            pulling.result()
-        finally:
-            await abandon(pulling)
 
     async def _adopt(self, layers: Sequence[StoredLayer]) -> None:
         """Give an image to the layers that an interrupted load has left, because Podman removes

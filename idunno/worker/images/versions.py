@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from idunno.base.disk import Buffer
 from idunno.base.errors import InvalidArgument
-from idunno.base.tasks import in_thread, stop_if_cancelled
+from idunno.base.tasks import in_thread
 from idunno.coordinator.state_machine.schema.names import is_private
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models.images.config import (
@@ -22,7 +22,6 @@ from idunno.models.images.config import (
     decode,
     slow_transfer_s,
 )
-from idunno.models.images.image import PIECE_BYTES
 from idunno.models.images.paths import config_path, layer_path
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.launch import launch_in
@@ -70,25 +69,21 @@ async def read_image(store: FileClient, files: Sequence[ModelFile], architecture
 
 
 async def fetch_layer(store: FileClient, file: ModelFile, digest: str, target: Path) -> None:
-    """Write the layer to `target`, unverified. Raises as `read_image` does, and OSError."""
+    """Write the layer to `target`, and verify it. Raises as `read_image` does, and OSError."""
+    hasher = hashlib.sha256()
     with await in_thread(lambda: target.open("wb")) as output:
+
+        def write(piece: Buffer) -> None:
+            hasher.update(piece)
+            output.write(piece)
 
         async def sink(offset: int, piece: Buffer) -> None:
             if offset == 0 and compression_of(bytes(piece[:8])):  # Podman would unpack it to any size
                 raise _invalid(f"layer {digest[:12]} is compressed")
-            await in_thread(output.write, piece)
+            await in_thread(write, piece)
 
         timeout_s = TRANSFER_S + slow_transfer_s(file.size)
         await store.fetch(file.blocks, sink, what=f"layer {digest[:12]}", timeout_s=timeout_s)
-
-
-def verify_layer(path: Path, digest: str) -> None:
-    """Raises Unresolvable, OSError."""
-    hasher = hashlib.sha256()
-    with path.open("rb") as file:
-        while piece := file.read(PIECE_BYTES):
-            stop_if_cancelled()
-            hasher.update(piece)
     if hasher.hexdigest() != digest:
         raise _invalid(f"layer {digest[:12]} does not match its digest")
 
