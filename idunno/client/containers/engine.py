@@ -167,9 +167,12 @@ class Engine:
         await run_command([self.name, "build", "--help"], Deadline(None, QUERY_S), lines.append)
         return any(flag in line.split() for line in lines)
 
-    async def save(self, reference: str, output: int, deadline: Deadline) -> None:
-        """Write the image's archive to a descriptor. Raises InvalidArgument."""
-        outcome = await run_command([self.name, "save", reference], deadline, output=output)
+    async def save(self, reference: str, output: Path | int, deadline: Deadline) -> None:
+        """Write the image's archive to a file or a descriptor. Raises InvalidArgument."""
+        if isinstance(output, Path):
+            outcome = await run_command([self.name, "save", "--output", str(output), reference], deadline)
+        else:
+            outcome = await run_command([self.name, "save", reference], deadline, output=output)
         self.check(outcome, "could not export the image", "correct that, and run the command again")
 
     @asynccontextmanager

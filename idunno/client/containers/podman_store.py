@@ -14,6 +14,7 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+import zlib
 from base64 import b64encode
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import nullcontext, suppress
@@ -55,17 +56,17 @@ class _Unpacked(NamedTuple):
 
 def read_store(store: Path, image: str, folders: Sequence[Path], known: KnownLayers) -> SavedImage | None:
     """`folders`: STORE/overlay/ID/diff of each layer, maybe in additional stores. None if the image
-    must be exported. Raises InvalidArgument, OSError."""
+    must be exported. Raises InvalidArgument."""
     folders = [folder for folder in folders if folder.match("*/overlay/*/diff")]
     try:
         content = _config_of(image, {store, *(folder.parents[2] for folder in folders)})
         unpacked = _unpacked_in(folders)
-    except (OSError, msgspec.MsgspecError):
+        digests = dict.fromkeys(decode(content, ImageConfig, "its configuration").layers())
+        if not digests.keys() <= unpacked.keys():
+            return None
+        layers = [known.get(digest) or _described(digest, unpacked[digest]) for digest in digests]
+    except (OSError, EOFError, zlib.error, msgspec.MsgspecError):
         return None
-    digests = dict.fromkeys(decode(content, ImageConfig, "its configuration").layers())
-    if not digests.keys() <= unpacked.keys():
-        return None
-    layers = [known.get(digest) or _described(digest, unpacked[digest]) for digest in digests]
     check_size(sum(layer.size for layer in layers))
     return SavedImage.of(content, layers, lambda: nullcontext(_StoreReader(unpacked)))
 
@@ -94,7 +95,7 @@ def _unpacked_in(folders: Sequence[Path]) -> dict[str, _Unpacked]:
 
 def _described(digest: str, unpacked: _Unpacked) -> Layer:
     check_layer_size(unpacked.size)
-    with reporting_damage(), gzip.open(unpacked.index) as lines:
+    with gzip.open(unpacked.index) as lines:
         return Layer(digest, unpacked.size, has_hub_cache=any(map(_HUB_FOLDER.search, lines)))
 
 

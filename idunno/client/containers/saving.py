@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 import tarfile
 from pathlib import Path
 from typing import IO
@@ -12,14 +13,17 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.os_errors import reason
 from idunno.base.tasks import in_thread
 from idunno.client.connection.base import Deadline
-from idunno.client.containers.engine import Engine
+from idunno.client.containers.engine import PODMAN, Engine
 from idunno.models.images.image import PIECE_BYTES, KnownLayers
 from idunno.models.images.manifests import digest_in
 from idunno.models.images.tar_files import reporting_damage
 
 
 async def save_new(engine: Engine, reference: str, archive: Path, known: KnownLayers, deadline: Deadline) -> None:
-    """The known layers are empty in the archive. Raises InvalidArgument, Unavailable."""
+    """The known layers may be empty in the archive. Raises InvalidArgument, Unavailable."""
+    if sys.platform == "win32" and engine.name == PODMAN:  # 4.4 cannot save to its standard output
+        await engine.save(reference, archive, deadline)
+        return
     read_end, write_end = os.pipe()
     copying = asyncio.create_task(in_thread(_write_archive, read_end, archive, known))
     try:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import gzip
+import json
 import os
 import tempfile
+from base64 import b64encode
 from contextlib import AsyncExitStack
 from unittest.mock import AsyncMock, Mock
 
@@ -15,6 +17,7 @@ from idunno.base.errors import InvalidArgument, ModelFailed, Unavailable
 from idunno.client.connection.base import Deadline
 from idunno.client.containers.engine import BuiltImages, Engine, find_engine
 from idunno.client.containers.images import ImageMaker
+from idunno.client.containers.podman_store import read_store
 from idunno.client.containers.processes import run_command
 from idunno.client.containers.progress import REMINDER_S, Progress
 from idunno.client.containers.saving import save_new
@@ -25,7 +28,7 @@ from idunno.models.images.config import RunConfig
 from idunno.models.kinds import FoundModel
 from idunno.planner.runs.options import ProjectOptions
 from tests.containers.engine import write_files
-from tests.support.samples.saved_images import OciArchive, layer
+from tests.support.samples.saved_images import OciArchive, layer, sha
 
 
 @pytest.fixture
@@ -181,3 +184,25 @@ async def test_a_failed_export_names_its_cause(install, tmp_path, script, name, 
     install(docker=script)
     with pytest.raises(InvalidArgument, match=cause):
         await save_new(Engine("docker", "linux/amd64"), "a", tmp_path / name, {}, Deadline(60, 60))
+
+
+@pytest.mark.real_time
+async def test_podman_on_windows_exports_to_a_file(install, tmp_path, monkeypatch):
+    install(podman='[ "$2" = --output ] && echo "$4" > "$3"')
+    monkeypatch.setattr("idunno.client.containers.saving.sys", Mock(platform="win32"))
+    await save_new(Engine("podman", "linux/amd64"), "a", tmp_path / "image.tar", {}, Deadline(60, 60))
+    assert (tmp_path / "image.tar").read_text() == "a\n"
+
+
+@pytest.mark.parametrize("is_gzip", [True, False])
+def test_a_store_with_an_unknown_index_is_left_to_the_export(tmp_path, is_gzip):
+    digest = f"sha256:{sha(b'')}"
+    config = json.dumps({"os": "linux", "architecture": "amd64", "rootfs": {"diff_ids": [digest]}}).encode()
+    key = b64encode(f"sha256:{sha(config)}".encode()).decode()
+    files = {
+        f"overlay-images/{sha(config)}/={key}": config,
+        "overlay-layers/layers.json": json.dumps([{"id": "a", "diff-digest": digest, "diff-size": 0}]),
+        "overlay-layers/a.tar-split.gz": gzip.compress(b"") if is_gzip else b"another format",
+    }
+    image = read_store(write_files(tmp_path, files), sha(config), [tmp_path / "overlay/a/diff"], {})
+    assert (image is not None) == is_gzip
