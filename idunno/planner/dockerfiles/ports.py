@@ -17,13 +17,17 @@ from idunno.planner.projects.own_servers import servers_in
 _DEFAULTS: Final = {"gradio": "7860", "streamlit": "8501"}
 _IN_COMMAND: Final = re.compile(r" (?:--(?:server[.-])?port[ =]|(?:-b|--bind)[ =]\S*:)([0-9]{1,5})(?!\S)")
 _IN_CODE: Final = re.compile(r"(?m)^[^#\n]*\bserver_port *= *([0-9]{1,5})\b")
+_READS_VARIABLE: Final = re.compile(r"""["']PORT["']""")
 
 
 def expected_port(project: Project, serving: Serving) -> str:
-    """The port, or "" if it is not known or follows $PORT."""
+    """The port, or "" if it is not known or the app uses $PORT, which must then be free."""
     folder, modules = project.folder, serving.modules
     variables = {**project.manifest.env, **serving.recipe.env, **project.options.variables}
-    if "PORT" in serving.line or len(steps_of(folder, serving.started, variables)) != 1:  # one may be a helper
+    code = "\n".join(map(folder.text, modules))
+    if "PORT" in serving.line or _READS_VARIABLE.search(code):
+        return ""
+    if len(steps_of(folder, serving.started, variables)) != 1:  # one may be a helper
         return ""
     if named := _IN_COMMAND.search(" ".join(serving.words)):
         return named[1]
@@ -31,6 +35,6 @@ def expected_port(project: Project, serving: Serving) -> str:
     is_mounted = any(app.file in modules for app in apps_in(folder, project.options.variables))
     if library not in _DEFAULTS or is_mounted:
         return ""
-    if library == "gradio" and (named := _IN_CODE.search("\n".join(map(folder.text, modules)))):
+    if library == "gradio" and (named := _IN_CODE.search(code)):
         return named[1]
     return variables.get(f"{library.upper()}_SERVER_PORT", _DEFAULTS[library])

@@ -178,6 +178,8 @@ STREAMLIT = "import streamlit as st\nst.title('a')\n"
     [
         ({"app.py": GRADIO % ""}, 7860),
         ({"app.py": GRADIO % "server_port=9000"}, 9000),
+        ({"app.py": GRADIO % "server_port=int(os.getenv('PORT', 7860))"}, 0),
+        ({"app.py": "serve_health(os.environ['PORT'])\n" + GRADIO % "server_port=9000"}, 0),
         ({"app.py": GRADIO % "", "Procfile": "web: python app.py"}, 7860),
         ({"app.py": GRADIO % "", "Dockerfile": BASE + "CMD python app.py"}, 0),
         ({"app.py": FLASK + GRADIO % "prevent_thread_lock=True" + "app.run(port=8000)"}, 0),
