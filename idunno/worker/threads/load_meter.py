@@ -13,6 +13,8 @@ PARALLEL_CORES: Final = 1.1
 """A process that uses more has threads that compute at once."""
 CONTENDING_CORES: Final = 1.3
 """The same with its waits for a core. Threads that take turns for the GIL may reach this too."""
+COSTLY_S: Final = 0.005
+"""The CPU time of a request to a small neural network. Most other apps take less."""
 
 
 class Load(NamedTuple):
@@ -25,8 +27,10 @@ class Load(NamedTuple):
     rate: float
 
     def is_parallel(self, *, has_rivals: bool) -> bool:
-        """Whether a process computes in several threads. Beside rivals, only its waits can tell."""
-        return self.process_cores > PARALLEL_CORES or (has_rivals and self.wanted_cores > CONTENDING_CORES)
+        """Whether a process computes in several threads. On full cores only its waits can tell,
+        and they count where a needless restart is the smaller risk."""
+        is_at_risk = has_rivals or self.cores >= COSTLY_S * self.rate
+        return self.process_cores > PARALLEL_CORES or (is_at_risk and self.wanted_cores > CONTENDING_CORES)
 
 
 class LoadMeter:

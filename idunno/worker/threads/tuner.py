@@ -31,7 +31,7 @@ from idunno.worker.threads.policy import BUSY_CORES, Period, ThreadPolicy
 log = logging.getLogger("idunno.worker")
 
 PERIOD_S: Final = 3.0
-RETRY_S: Final = 300.0
+RETRY_S: Final = 1800.0
 """After a process with the new threads has failed to load. The old ones serve meanwhile."""
 
 
@@ -41,6 +41,7 @@ class _App:
 
     policy: ThreadPolicy
     rests_until_s: float = 0.0  # inf while its processes are replaced
+    has_failed: bool = False  # it rests because a new process did not load
 
 
 class ThreadTuner:
@@ -112,6 +113,7 @@ class ThreadTuner:
     def _adjust(self, host: ModelHost, app: _App, period: Period) -> None:
         if host.restarts.is_pending or self._fitting(host) < 2:
             return
+        app.has_failed = False
         app.policy.observe(period, self._loader.memory.models[host.key].load_ms / 1000, _now_s())
         host.processes.choose_threads(app.policy.choice.threads)
         if any(not runner.has_long_work for runner in host.processes.with_other_threads()):
@@ -126,6 +128,7 @@ class ThreadTuner:
         except IdunnoError as error:
             log.warning("threads not changed", extra={"model": host.key[0], "error": without_lines(str(error))})
             host.processes.drop_choice()  # or a restart after a crash would fail too
+            app.has_failed = True
         finally:
             app.rests_until_s = _now_s() + rest_s
 
@@ -162,6 +165,8 @@ class ThreadTuner:
     def _why_chosen(self, host: ModelHost) -> str:
         if (app := self._apps.get(host)) is None:
             return "the default"
+        if app.has_failed:
+            return "a process with other threads has failed to load"
         if self._fitting(host) < 2:
             return "a change of threads needs memory for a second process"
         _, threads, why = app.policy.choice

@@ -6,17 +6,19 @@ from idunno.worker.threads.load_meter import LoadMeter
 
 
 @pytest.mark.parametrize(
-    ("processes", "has_rivals", "is_parallel"),
+    ("processes", "rate", "has_rivals", "is_parallel"),
     [
-        pytest.param([CpuTimes(1.6, 0)], False, True, id="threads"),
-        pytest.param([CpuTimes(1, 0), CpuTimes(1, 0)], True, False, id="two workers"),
-        pytest.param([CpuTimes(0.9, 0.8)], False, False, id="threads that share the GIL"),
-        pytest.param([CpuTimes(0.9, 0.8)], True, True, id="threads beside a rival"),
+        pytest.param([CpuTimes(1.6, 0)], 900, False, True, id="threads"),
+        pytest.param([CpuTimes(1, 0), CpuTimes(1, 0)], 30, True, False, id="two workers"),
+        pytest.param([CpuTimes(0.9, 0.8)], 900, False, False, id="threads that share the GIL"),
+        pytest.param([CpuTimes(0.9, 0.8)], 900, True, True, id="threads beside a rival"),
+        pytest.param([CpuTimes(1, 0.7), CpuTimes(1, 0)], 50, False, True, id="a network beside its second process"),
     ],
 )
-def test_which_apps_compute_in_several_threads(processes, has_rivals, is_parallel):
+def test_which_apps_compute_in_several_threads(processes, rate, has_rivals, is_parallel):
     meter = LoadMeter()
     meter.end_period(dict.fromkeys(range(len(processes)), CpuTimes(0, 0)), 1)
+    meter.count(Demand("app", 1, calls=[(1000, rate)]))
     assert meter.end_period(dict(enumerate(processes)), 1).is_parallel(has_rivals=has_rivals) == is_parallel
 
 
