@@ -116,6 +116,7 @@ class Case:
         rows.write_bytes((self._app.body + b"\n") * 50_000)
         jobs = [self._cluster.command("infer", name, str(rows), "--no-wait").strip() for name in names]
         until(lambda: all(map(self._rows_done().get, names)), "the first tasks", timeout_s=120)
+        time.sleep(JOB_S)  # a job starts further processes
         before, began_s = self._rows_done(), time.monotonic()
         time.sleep(JOB_S)
         after, took_s = self._rows_done(), time.monotonic() - began_s

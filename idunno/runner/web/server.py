@@ -78,6 +78,7 @@ LONG_S: Final = 15.0
 READS_MAX: Final = 64
 HUNG_MAX: Final = 10
 """A thread cannot be cancelled, so the app may have none left."""
+_NEURAL_LIBRARIES: Final = ("torch", "tensorflow", "ctranslate2", "llama_cpp")
 _NO_EVENT: Final = WebEvent()
 
 
@@ -105,7 +106,8 @@ class WebServer:
         self._ended_s: list[float] = []  # the durations of requests since then
         self._progress_s = self._stacks_due_s = 0.0
         # The app's threads inherit this. Else those that only wait for the GIL preempt its holder.
-        app.call_soon(os.sched_setscheduler, 0, os.SCHED_BATCH, os.sched_param(0))
+        if not _has_threaded_network():
+            app.call_soon(os.sched_setscheduler, 0, os.SCHED_BATCH, os.sched_param(0))
         app.call_soon(self._loop.add_reader, packets.fileno(), self._on_readable)
 
     # -- in the runner's thread --------------------------------------------------------------------
@@ -314,6 +316,11 @@ class WebServer:
             sys.stderr.write(_stacks(call.task))
         call.task.cancel()
         self._answer_if_ready(call)
+
+
+def _has_threaded_network() -> bool:
+    """Its threads must preempt a busy neighbour, or they wait for that after each operator."""
+    return os.environ.get("OMP_NUM_THREADS") != "1" and any(name in sys.modules for name in _NEURAL_LIBRARIES)
 
 
 def _outputs(headers: Headers, response: bytes) -> dict[str, Any]:

@@ -136,8 +136,9 @@ class Supervisor:
             creation.make_folders(enclosure, self._image.volumes)
         readable, writable = os.pipe()
         os.fchmod(writable, 0o622)  # servers open /dev/stdout, as any user
-        # The app inherits this, as in the sandbox. Else its waking threads preempt those that work.
-        if os.sched_getscheduler(0) == os.SCHED_OTHER:  # an operator's choice stays
+        # The app inherits this, so that its waking threads do not preempt those that work. But the
+        # threads of one computation must preempt a neighbour, or wait for it after each operator.
+        if start.threads == 1 and os.sched_getscheduler(0) == os.SCHED_OTHER:  # an operator's choice stays
             os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
         podman = enclosure.begin_podman("start", creation.NAME, output=writable)
         os.close(writable)

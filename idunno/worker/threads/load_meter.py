@@ -9,7 +9,7 @@ from idunno.scheduler.core.common.messages import Demand
 from idunno.scheduler.core.placement.placement import HIGH_LOAD
 from idunno.worker.hosting.runner import CpuTimes
 
-PARALLEL_CORES: Final = 1.1
+PARALLEL_CORES: Final = 1.05
 """A process that uses more has threads that compute at once."""
 CONTENDING_CORES: Final = 1.3
 """The same with its waits for a core. Threads that take turns for the GIL may reach this too."""
@@ -20,7 +20,7 @@ COSTLY_S: Final = 0.005
 class Load(NamedTuple):
     """The means of one period."""
 
-    cores: float  # of all processes
+    cores: float  # of all processes. A starved one counts with its waits, up to one core
     process_cores: float  # of the busiest one
     wanted_cores: float  # the same with its waits for a core
     requests: float  # as in Period
@@ -29,8 +29,10 @@ class Load(NamedTuple):
     def is_parallel(self, *, has_rivals: bool) -> bool:
         """Whether a process computes in several threads. On full cores only its waits can tell,
         and they count where a needless restart is the smaller risk."""
-        is_at_risk = has_rivals or self.cores >= COSTLY_S * self.rate
-        return self.process_cores > PARALLEL_CORES or (is_at_risk and self.wanted_cores > CONTENDING_CORES)
+        if has_rivals:
+            return self.wanted_cores > PARALLEL_CORES
+        is_costly = self.cores >= COSTLY_S * self.rate
+        return self.process_cores > PARALLEL_CORES or (is_costly and self.wanted_cores > CONTENDING_CORES)
 
 
 class LoadMeter:
@@ -53,11 +55,12 @@ class LoadMeter:
         for pid in times.keys() & self._before.keys():
             now, before = times[pid], self._before[pid]
             used.append(max(0.0, now.ran_s - before.ran_s) / seconds)
-            wanted.append(used[-1] + (now.waited_s - before.waited_s) / seconds)
+            wanted.append(used[-1] + max(0.0, now.waited_s - before.waited_s) / seconds)
         reported_s = max(1, self._reports, seconds - 1)  # the gateway's seconds are not aligned with ours
         busy, waiting = self._busy_us / 1e6 / reported_s, self._waited_us / 1e6 / reported_s
         requests = busy + waiting if busy >= HIGH_LOAD else busy  # else the scheduler adds no process
-        load = Load(sum(used), max(used), max(wanted), requests, self._responses / reported_s)
+        cores = max(sum(used), min(1.0, max(wanted)))
+        load = Load(cores, max(used), max(wanted), requests, self._responses / reported_s)
         self._before = times
         self._busy_us = self._waited_us = self._responses = self._reports = 0
         return load

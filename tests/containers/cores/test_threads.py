@@ -23,7 +23,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         list(pool.map(zlib.compress, [DATA] * 6))
         self.send_response(200)
         self.end_headers()
-        self.wfile.write(json.dumps({"id": ID, **os.environ}).encode())
+        self.wfile.write(json.dumps({"id": ID, "policy": os.sched_getscheduler(0), **os.environ}).encode())
 
     def log_message(self, *arguments): pass
 
@@ -66,7 +66,9 @@ def test_only_a_stateless_app_without_own_variables_is_restarted_and_no_request_
             client.result()
         assert threads_of("stateful") == [2]
         assert "OMP_NUM_THREADS" in cluster.command("models", "tuned")
-    assert [one["OMP_WAIT_POLICY"] for one in seen["stateful"].values()] == ["passive"]
+    assert [(one["OMP_WAIT_POLICY"], one["policy"]) for one in seen["stateful"].values()] == [
+        ("passive", os.SCHED_OTHER)
+    ]
     assert list(seen["stateless"].values())[-1]["OMP_NUM_THREADS"] == "1"
     for one in seen["tuned"].values():
         assert (one["OMP_NUM_THREADS"], one["OMP_WAIT_POLICY"], one.get("GOMP_SPINCOUNT")) == ("3", "active", None)

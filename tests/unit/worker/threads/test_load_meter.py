@@ -22,6 +22,14 @@ def test_which_apps_compute_in_several_threads(processes, rate, has_rivals, is_p
     assert meter.end_period(dict(enumerate(processes)), 1).is_parallel(has_rivals=has_rivals) == is_parallel
 
 
+def test_an_app_that_its_neighbours_starve_counts_as_busy_and_parallel():
+    meter = LoadMeter()
+    meter.end_period({7: CpuTimes(0, 0)}, 1)
+    load = meter.end_period({7: CpuTimes(0.2, 0.88)}, 1)
+    assert load.cores == 1
+    assert load.is_parallel(has_rivals=True)
+
+
 def test_the_start_of_a_process_is_no_load():
     assert LoadMeter().end_period({7: CpuTimes(20, 0)}, 3).cores == 0
 
