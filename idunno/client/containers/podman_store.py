@@ -50,7 +50,7 @@ class _Unpacked(NamedTuple):
     """A layer in a store."""
 
     files: Path
-    index: Path
+    index_file: Path
     size: int
 
 
@@ -95,7 +95,7 @@ def _unpacked_in(folders: Sequence[Path]) -> dict[str, _Unpacked]:
 
 def _described(digest: str, unpacked: _Unpacked) -> Layer:
     check_layer_size(unpacked.size)
-    with gzip.open(unpacked.index) as lines:
+    with gzip.open(unpacked.index_file) as lines:
         return Layer(digest, unpacked.size, has_hub_cache=any(map(_HUB_FOLDER.search, lines)))
 
 
@@ -108,7 +108,15 @@ class _StoreReader:
     def pieces(self, layer: Layer) -> Generator[bytes]:
         unpacked, hasher = self.unpacked[layer.digest], hashlib.sha256()
         as_owner = [PODMAN, "unshare"] if os.geteuid() else []  # files may belong to subordinate ids
-        words = [*as_owner, sys.executable, "-I", "-S", tar_split.__file__, str(unpacked.index), str(unpacked.files)]
+        words = [
+            *as_owner,
+            sys.executable,
+            "-I",
+            "-S",
+            tar_split.__file__,
+            str(unpacked.index_file),
+            str(unpacked.files),
+        ]
         with tempfile.TemporaryFile() as errors:
             for piece in _output_of(words, errors):
                 hasher.update(piece)
@@ -123,7 +131,7 @@ class _StoreReader:
                 )
 
     def headers(self, layer: Layer) -> Iterator[tarfile.TarInfo]:
-        reader = tar_split.HeaderReader(self.unpacked[layer.digest].index)
+        reader = tar_split.HeaderReader(self.unpacked[layer.digest].index_file)
         with reporting_damage():
             for header in tarfile.TarFile(fileobj=cast(IO[bytes], reader), encoding="utf-8"):
                 stop_if_cancelled()

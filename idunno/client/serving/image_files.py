@@ -113,4 +113,4 @@ def _source_of(pieces: Iterator[bytes]) -> Source:
             rest, length = piece[length:], length - len(taken[-1])
         return b"".join(taken)
 
-    return partial(in_thread, read)
+    return lambda length: in_thread(read, length)
