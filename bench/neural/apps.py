@@ -143,7 +143,7 @@ class Case:
         if isinstance(ours, list):
             np.testing.assert_allclose(ours, theirs, atol=1e-4)
         else:
-            assert ours["content"] == theirs["content"]
+            assert ours["content"] == theirs["content"], (ours["content"], theirs["content"])
 
 
 def measure(case: Case, title: str, route: str, *, with_jobs: bool) -> None:

@@ -76,5 +76,6 @@ def app_of(library: str, size: str) -> App:
 def _llama_server(model: str) -> App:
     command = f"/opt/engine/bin/llama-server --model {model} --offline --ctx-size 1024 --log-disable --port $PORT"
     files = {"Dockerfile": f"FROM {neural_images.llama_image()}\nENTRYPOINT exec {command}\n"}
-    body = json.dumps({"prompt": "The ferry", "n_predict": 4, "temperature": 0}).encode()
+    # A cached prompt may come from a batch, whose rounding differs.
+    body = json.dumps({"prompt": "The ferry", "n_predict": 4, "temperature": 0, "cache_prompt": False}).encode()
     return App(files, "/completion", body, "LLAMA_ARG_THREADS")
