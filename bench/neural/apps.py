@@ -3,7 +3,7 @@
     python -m bench neural apps [--libraries NAME...] [--sizes SIZE...] [--rounds 3] [--jobs]
 
 Each app gets twice as many connections as there are cores. An app with state has one process, and
-is compared with one container that has the library's defaults. Stateless apps first get load until
+is compared with one lone container with the library's defaults. Stateless apps first get load until
 their threads have settled. Their peer is the faster of that container, and of a single-threaded
 one for each core. `--jobs` also compares the query rates of two jobs. It needs what
 `scripts/test --containers` installs, and 15 GB of disk.

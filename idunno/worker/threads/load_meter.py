@@ -29,9 +29,9 @@ class Load(NamedTuple):
     def is_parallel(self, *, has_rivals: bool) -> bool:
         """Whether a process computes in several threads. On full cores only its waits can tell,
         and they count where a needless restart is the smaller risk."""
-        if has_rivals:
-            return self.wanted_cores > PARALLEL_CORES
         is_costly = self.cores >= COSTLY_S * self.rate
+        if has_rivals:
+            return self.wanted_cores > (PARALLEL_CORES if is_costly else CONTENDING_CORES)
         return self.process_cores > PARALLEL_CORES or (is_costly and self.wanted_cores > CONTENDING_CORES)
 
 

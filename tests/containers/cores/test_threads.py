@@ -72,3 +72,4 @@ def test_only_a_stateless_app_without_own_variables_is_restarted_and_no_request_
     assert list(seen["stateless"].values())[-1]["OMP_NUM_THREADS"] == "1"
     for one in seen["tuned"].values():
         assert (one["OMP_NUM_THREADS"], one["OMP_WAIT_POLICY"], one.get("GOMP_SPINCOUNT")) == ("3", "active", None)
+        assert one["policy"] == os.SCHED_OTHER
