@@ -17,18 +17,16 @@ import gc
 import math
 import os
 import random
-import select
 import sys
 import threading
 import time
 import warnings
-from collections.abc import Callable, Generator, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Generator
 from contextlib import nullcontext
 from functools import cached_property, partial
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -43,7 +41,7 @@ from idunno.features.replay.runner import Outputs, Recorder, replay
 from idunno.features.secrets.runner import published, set_variables, take_variables
 from idunno.inputs.tensors.feeds import Group
 from idunno.ipc import control
-from idunno.ipc.activity import RUNNER_THREAD, Activity
+from idunno.ipc.activity import Activity
 from idunno.ipc.control import (
     MODEL_NICE,
     STACK_SIGNAL,
@@ -76,7 +74,7 @@ from idunno.ipc.control import (
     UniteKept,
     Upcoming,
 )
-from idunno.ipc.packets import Ended, Packets, inherited_socket
+from idunno.ipc.packets import Packets, inherited_socket
 from idunno.ipc.replay_page import ReplayPage
 from idunno.ipc.sample_page import SamplePage
 from idunno.ipc.thread_variables import THREAD_VARIABLES
@@ -112,7 +110,7 @@ from idunno.runner.jobs.turns import Turns
 from idunno.runner.load import import_libraries, load_model
 from idunno.runner.load_failures import where_it_recurs
 from idunno.runner.requests import RequestHandler, answer_example
-from idunno.runner.spinning import Spinner
+from idunno.runner.serve_loop import ServeLoop
 from idunno.runner.stop.ending import ENDING
 from idunno.runner.watchdog import Watchdog
 from idunno.runner.web import main_thread
@@ -124,16 +122,11 @@ if TYPE_CHECKING:
 
 GC_THRESHOLD: Final = 200_000
 """Allocations between garbage collections. By default they take a quarter of the time."""
-FREE_S: Final = 10.0
-"""How long a process without work keeps the memory of its last calls for reuse."""
 GIL_SWITCH_S: Final = 0.001
 """How long a request may wait for a thread that reads an input (ServeLoop.in_thread)."""
 WEB_GIL_SWITCH_S: Final = 0.005
 WEB_GC_THRESHOLDS: Final = 2_000, 10, 10
 """Python's defaults: an app has many threads, and its cycles may hold large bodies."""
-LINGER_S: Final = 0.001
-"""After a response, wait this long for the next request before resuming a task. Otherwise each
-request of a single client would wait for a chunk of the task."""
 
 
 class ModelRunner:
@@ -384,113 +377,6 @@ def summary(signature: Signature) -> str:
     size = signature.batching.size
     names = ", ".join(spec.name for spec in signature.outputs)
     return f"{', '.join(map(str, signature.inputs))} -> {names}{f' ({size} rows a run)' if size else ''}"
-
-
-class ServeLoop:
-    """The loop of the process: it waits for the agent and the gateway at once."""
-
-    def __init__(self, pipe: AgentPipe, free_memory: Callable[[], None]) -> None:
-        self.slicer = TimeSlicer()
-        self.activity: Activity | None = None
-        self.ahead = Ahead(pipe.upcoming)
-        self._pipe, self._free_memory = pipe, free_memory
-        self._channel: RequestHandler | None = None
-        self._poll = select.poll()
-        self._poll.register(pipe, select.POLLIN)
-
-    def open(self, channel: RequestHandler) -> None:
-        if self._channel is not None:
-            self._poll.unregister(self._channel)
-        self._channel = channel
-        self._poll.register(channel, select.POLLIN)
-
-    def requests(self) -> Iterator[Request]:
-        """The agent's requests. Those of the gateway are served in between.
-
-        Memory is freed after FREE_S without work. A busy model would have to fault it all in again.
-        """
-        has_worked, spinner = False, Spinner(self._poll.poll)
-        while True:
-            arrived = self._rest_in(spinner.poll, FREE_S * 1000 if has_worked else None)
-            has_worked = bool(arrived)
-            if not arrived:
-                self._free_memory()
-                has_worked = self._channel is not None and self._channel.expire_streams()
-                continue
-            is_from_agent = self._pipe.fileno() in dict(arrived)
-            if self._channel is not None and len(arrived) > is_from_agent:
-                self._serve(self._channel)
-                self.ahead.expire(time.monotonic())
-            if is_from_agent:
-                request = self._pipe.read()
-                if request is None:
-                    ENDING.note_threads()
-                    return
-                if not isinstance(request, Stop | Upcoming):  # a late Stop was sent before our response arrived
-                    yield request
-
-    def pause(self) -> bool:
-        """Serve online requests before the next chunk of a task. Returns whether it must stop."""
-        wait_s = 0.0
-        while self._channel is not None and not self.slicer.is_due(time.monotonic()):
-            if not select.select([self._channel], [], [], wait_s)[0]:
-                break
-            self._wait_while_held()
-            self._serve(self._channel)
-            wait_s = LINGER_S
-        self._wait_while_held()
-        return self._pipe.stopped()
-
-    def await_turn(self) -> float | None:
-        """Serve online requests while a task is paused. Returns as AwaitTurn does."""
-        while self._pipe.fileno() not in dict(self._rest_in(self._poll.poll)):
-            if self._channel is not None:
-                self._serve(self._channel)
-        request = self._pipe.read()
-        return request.turn_s if isinstance(request, Resume) else None
-
-    def in_thread(self, work: Callable[[], Any]) -> Any:
-        """Run `work`, which may read gigabytes, in a thread. Serve online requests meanwhile."""
-        if self._channel is None:
-            return work()
-        ended, end = os.pipe()
-        waiting = select.poll()  # beside many WebSockets, `ended` is too high for select(2)
-        waiting.register(ended, select.POLLIN)
-        waiting.register(self._channel.fileno(), select.POLLIN)
-        try:
-            with ThreadPoolExecutor(1) as thread:
-                result = thread.submit(work)
-                result.add_done_callback(lambda _: os.write(end, b"."))
-                while self._channel is not None:
-                    if ended in dict(self._rest_in(waiting.poll)):
-                        break
-                    self._serve(self._channel)
-                return result.result()
-        finally:
-            os.close(ended)
-            os.close(end)
-
-    def _rest_in(
-        self, poll: Callable[[float | None], list[tuple[int, int]]], timeout_ms: float | None = None
-    ) -> list[tuple[int, int]]:
-        """Wait for work, and then for the end of a hold (ipc/activity.py)."""
-        if self.activity is not None:
-            self.activity.rest(RUNNER_THREAD)
-        arrived = poll(timeout_ms)
-        self._wait_while_held()
-        return arrived
-
-    def _wait_while_held(self) -> None:
-        if self.activity is not None:
-            self.activity.wait_while_held()
-
-    def _serve(self, channel: RequestHandler) -> None:
-        try:
-            if channel.serve_next():
-                self.slicer.on_request(time.monotonic())
-        except Ended:  # the node has ended, and ends this process, too
-            self._poll.unregister(channel)
-            self._channel = None
 
 
 def _unhindered_s() -> float:

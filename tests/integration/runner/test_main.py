@@ -24,7 +24,8 @@ from idunno.ipc.chunk_size import ChunkSize
 from idunno.ipc.control import Count, Load, Loaded, Refused, RowCount, Run, Stop, TaskResult
 from idunno.ipc.spawn import child_environment, ending
 from idunno.runner.agent_pipe import AgentPipe
-from idunno.runner.main import ModelRunner, ServeLoop
+from idunno.runner.main import ModelRunner
+from idunno.runner.serve_loop import ServeLoop
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.process_folders import ProcessFolders
 from idunno.sandbox.host.sandboxes import Pipes, Sandbox, Sandboxes
@@ -444,7 +445,7 @@ def test_endings_are_told_in_words() -> None:
 
 
 def test_memory_is_not_freed_while_tasks_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("idunno.runner.main.FREE_S", 0.0)  # each task takes longer than that
+    monkeypatch.setattr("idunno.runner.serve_loop.FREE_S", 0.0)  # each task takes longer than that
     reading, writing = os.pipe()
     os.write(writing, control.encode(Count("/x", "npy")) * 3 + END)
     os.close(writing)
@@ -455,7 +456,7 @@ def test_memory_is_not_freed_while_tasks_wait(monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_memory_is_freed_once_when_no_request_comes_for_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("idunno.runner.main.FREE_S", 0.01)
+    monkeypatch.setattr("idunno.runner.serve_loop.FREE_S", 0.01)
     reading, writing = os.pipe()
     asked, freed = control.encode(Count("/x", "npy")), []
 

@@ -25,7 +25,7 @@ from tests.simulation.fakes.loop import SimLoop
 from tests.simulation.fakes.packets import pair
 
 EXPIRE_S: Final = 10.0
-"""How often an idle process closes expired streams, as FREE_S in runner/main.py."""
+"""How often an idle process closes expired streams, as FREE_S in runner/serve_loop.py."""
 CHUNKS_MAX: Final = 40
 
 
