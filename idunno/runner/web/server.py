@@ -106,7 +106,7 @@ class WebServer:
         self._ended_s: list[float] = []  # the durations of requests since then
         self._progress_s = self._stacks_due_s = 0.0
         # The app's threads inherit this. Else those that only wait for the GIL preempt its holder.
-        if not _has_threaded_network():
+        if not _has_neural_library():
             app.call_soon(os.sched_setscheduler, 0, os.SCHED_BATCH, os.sched_param(0))
         app.call_soon(self._loop.add_reader, packets.fileno(), self._on_readable)
 
@@ -318,9 +318,9 @@ class WebServer:
         self._answer_if_ready(call)
 
 
-def _has_threaded_network() -> bool:
+def _has_neural_library() -> bool:
     """Its threads must preempt a busy neighbour, or they wait for that after each operator."""
-    return os.environ.get("OMP_NUM_THREADS") != "1" and any(name in sys.modules for name in _NEURAL_LIBRARIES)
+    return any(name in sys.modules for name in _NEURAL_LIBRARIES)
 
 
 def _outputs(headers: Headers, response: bytes) -> dict[str, Any]:

@@ -136,11 +136,6 @@ class Supervisor:
             creation.make_folders(enclosure, self._image.volumes)
         readable, writable = os.pipe()
         os.fchmod(writable, 0o622)  # servers open /dev/stdout, as any user
-        # The app inherits this, so that its waking threads do not preempt those that work. But the
-        # threads of one computation must preempt a neighbour, or wait for it after each operator.
-        has_one_thread = start.threads == 1 and not owners_variable(self._variable_names(start))
-        if has_one_thread and os.sched_getscheduler(0) == os.SCHED_OTHER:  # an operator's choice stays
-            os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
         podman = enclosure.begin_podman("start", creation.NAME, output=writable)
         os.close(writable)
         output = _begin(self._copy_output, readable)

@@ -66,9 +66,8 @@ def test_only_a_stateless_app_without_own_variables_is_restarted_and_no_request_
             client.result()
         assert threads_of("stateful") == [2]
         assert "OMP_NUM_THREADS" in cluster.command("models", "tuned")
-    assert [(one["OMP_WAIT_POLICY"], one["policy"]) for one in seen["stateful"].values()] == [
-        ("passive", os.SCHED_OTHER)
-    ]
+    assert [one["OMP_WAIT_POLICY"] for one in seen["stateful"].values()] == ["passive"]
+    assert {one["policy"] for app in seen.values() for one in app.values()} == {os.SCHED_OTHER}
     assert list(seen["stateless"].values())[-1]["OMP_NUM_THREADS"] == "1"
     for one in seen["tuned"].values():
         assert (one["OMP_NUM_THREADS"], one["OMP_WAIT_POLICY"], one.get("GOMP_SPINCOUNT")) == ("3", "active", None)
