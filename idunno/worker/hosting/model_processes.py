@@ -120,7 +120,9 @@ class ModelProcesses:
     def drop_choice(self) -> None:
         """Leave the threads of further processes to core/cores.py again."""
         if self.chosen_threads:
-            self.chosen_threads, self._cores_used = 0, 0.0
+            self.chosen_threads = 0
+            # Only a lone process is measured.
+            self._cores_used = max(self.threads.values()) if len(self.threads) > 1 else 0.0
             self._main = max(self.threads, key=self.threads.__getitem__, default=None)
 
     def last_request_ms(self) -> int:

@@ -54,7 +54,7 @@ class Replacer:
                 return
             async with host.awake():
                 outdated = processes.with_other_threads()
-                missing = range(wanted + len(outdated) - processes.count)
+                missing = range(min(wanted + len(outdated) - processes.count, self._starts_max()))
                 await for_each(missing, lambda _: self._add_if_it_fits(), len(missing))
                 if len(processes.threads) >= wanted + len(outdated):
                     await self._retire_for_speed(outdated)
@@ -72,6 +72,10 @@ class Replacer:
         except TimeoutError:
             is_withdrawn = False  # its task is given back, and releases it
         await (self._host.end_process(old) if is_withdrawn else old.close())
+
+    def _starts_max(self) -> int:
+        """How many processes may load at once. Each would see the same free memory."""
+        return max(1, self._loader.available() // self._loader.memory.models[self._host.key].need)
 
     async def _add_if_it_fits(self) -> None:
         key = self._host.key

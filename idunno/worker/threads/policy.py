@@ -11,6 +11,7 @@ Rule 3: If more processes have made a lone app slower, it gets its threads back,
 from __future__ import annotations
 
 import math
+from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -77,11 +78,12 @@ class _Trial(NamedTuple):
 
 
 class ThreadPolicy:
-    """The choice for one app on a worker with so many cores."""
+    """The choice for one app on a worker with so many cores. `threads`: of its processes now."""
 
-    def __init__(self, cores: int) -> None:
+    def __init__(self, cores: int, threads: Collection[int] = ()) -> None:
         self._cores = cores
-        self.choice = Choice(1, cores, ALONE)
+        most = max(threads, default=cores)
+        self.choice = Choice(1, cores, ALONE) if most == cores else Choice(len(threads), most, OVERLAPPING)
         self._streak: _Span | None = None  # all its periods ask for a change in one direction
         self._trial: _Trial | None = None
         self._backoff = self._threads_min = 1

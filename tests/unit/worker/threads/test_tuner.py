@@ -122,3 +122,41 @@ async def test_an_app_that_gets_state_has_all_cores_at_its_next_start(tmp_path):
             pass
         await app.host.restart()
         assert app.threads == [4]
+
+
+async def test_new_processes_that_load_together_fit_the_machines_free_memory(tmp_path):
+    async with busy_app(tmp_path) as app:
+        app.world.agent.loader.available = lambda: int(1.5 * NEED)
+        app.processes.may_load.clear()
+        await until(lambda: app.processes.spawned > 1)
+        await app.pass_periods()
+        assert app.processes.threads == [4, 2]
+        app.processes.may_load.set()
+        await until(lambda: app.threads == [2, 2])
+
+
+async def test_an_app_keeps_its_processes_when_its_own_variable_comes_and_goes(tmp_path, monkeypatch):
+    async with busy_app(tmp_path) as app:
+        await until(lambda: app.threads == [1] * 4 and not app.host.restarts.is_replacing)
+        app.host.processes.threads_variable = "OMP_NUM_THREADS"
+        await app.pass_periods()
+        assert app.host.processes.maximum(app.world.agent.loader.now_ms()) == 4
+        monkeypatch.setattr(policy, "FEWER_AFTER_S", 60)
+        app.host.processes.threads_variable = ""
+        await app.pass_periods()
+        assert app.processes.threads == [4, 1, 1, 1, 1]
+
+
+async def test_a_failed_change_is_not_repeated_once_its_load_is_over(tmp_path, monkeypatch):
+    monkeypatch.setattr(tuner, "RETRY_S", 0)
+    monkeypatch.setattr(policy, "MORE_AFTER_S", 60)
+    async with busy_app(tmp_path, room_for=2) as app:
+        app.processes.load_errors = [ModelFailed("too slow")] * 2
+        app.processes.may_load.clear()
+        await until(lambda: app.processes.spawned > 1)
+        app.clients = 1
+        await app.pass_periods()
+        app.processes.may_load.set()
+        await app.pass_periods()
+        await app.pass_periods()
+        assert app.threads == [4]
