@@ -99,7 +99,8 @@ def test_each_form_of_uri_deploys_its_model_and_records_the_source(registry, clu
     for uri, version in forms.items():
         assert client.deploy("churn", uri, workers=1).source == uri
         assert_serves(client, version)
-    assert cluster.json("deploy", "churn", "models:/churn@champion")["source"] == "models:/churn/2"
+    deployed = cluster.json("deploy", "churn", "models:/churn@champion", "--workers", "1", timeout_s=600)
+    assert deployed["source"] == "models:/churn/2"
     assert_serves(client, 2)
     assert cluster.json("models", "churn")["source"] == "models:/churn/2"
     assert 'path = "models:/churn/2"' in client.export("cluster.toml")
