@@ -78,16 +78,22 @@ class _Trial(NamedTuple):
 
 
 class ThreadPolicy:
-    """The choice for one app on a worker with so many cores. `threads`: of its processes now."""
+    """The choice for one app on a worker with so many cores."""
 
-    def __init__(self, cores: int, threads: Collection[int] = ()) -> None:
+    def __init__(self, cores: int) -> None:
         self._cores = cores
-        most = max(threads, default=cores)
-        self.choice = Choice(1, cores, ALONE) if most == cores else Choice(len(threads), most, OVERLAPPING)
+        self.choice = Choice(1, cores, ALONE)
         self._streak: _Span | None = None  # all its periods ask for a change in one direction
         self._trial: _Trial | None = None
         self._backoff = self._threads_min = 1
         self._changed_s = -math.inf
+
+    def start_from(self, threads: Collection[int]) -> None:
+        """Take the threads of the running processes as the choice. Earlier changes still count."""
+        most = max(threads, default=self._cores)
+        processes = min(len(threads), self._cores // most)
+        self.choice = Choice(processes, most, OVERLAPPING) if processes > 1 else self._one_process(most)
+        self._streak = self._trial = None
 
     def observe(self, period: Period, load_s: float, now_s: float) -> None:
         """Update `choice`. `load_s`: how long the start of a process takes."""
@@ -112,11 +118,14 @@ class ThreadPolicy:
         while processes * (share // processes) < NEARLY_ALL * share:  # the remainder would stay idle
             processes -= 1
         if processes == 1:
-            return Choice(1, share, ALONE if share == self._cores else SHARED)
+            return self._one_process(share)
         if share // processes < self._threads_min:
             threads = min(share, self._threads_min)
             return Choice(share // threads, threads, WAS_SLOWER)
         return Choice(processes, share // processes, OVERLAPPING)
+
+    def _one_process(self, threads: int) -> Choice:
+        return Choice(1, threads, ALONE if threads == self._cores else SHARED)
 
     def _ask_for(self, wanted: Choice, period: Period, wait_s: float, now_s: float) -> None:
         """After the wait, make the smallest change that any of its periods has asked for."""

@@ -86,7 +86,8 @@ class ThreadTuner:
             others = (load.cores for other, load in loads.items() if other is not host)
             rivals = tuple(cores for cores in others if cores >= BUSY_CORES)
             if host not in self._apps and loads[host].is_parallel(has_rivals=bool(rivals)):
-                self._apps[host] = _App(self._new_policy(host))
+                self._apps[host] = _App(ThreadPolicy(self._cores.slots))
+                self._apps[host].policy.start_from(host.processes.threads.values())
             if (app := self._apps.get(host)) is not None and _now_s() >= app.rests_until_s:
                 self._adjust(host, app, self._period(host, loads[host], rivals, seconds))
 
@@ -114,7 +115,8 @@ class ThreadTuner:
         if host.restarts.is_pending or self._fitting(host) < 2:
             return
         if app.has_failed:  # the load that asked for that choice may be over
-            app.policy, app.has_failed = self._new_policy(host), False
+            app.policy.start_from(host.processes.threads.values())
+            app.has_failed = False
         app.policy.observe(period, self._loader.memory.models[host.key].load_ms / 1000, _now_s())
         host.processes.choose_threads(app.policy.choice.threads)
         if any(not runner.has_long_work for runner in host.processes.with_other_threads()):
@@ -132,9 +134,6 @@ class ThreadTuner:
             app.has_failed = True
         finally:
             app.rests_until_s = _now_s() + rest_s
-
-    def _new_policy(self, host: ModelHost) -> ThreadPolicy:
-        return ThreadPolicy(self._cores.slots, host.processes.threads.values())
 
     def _has_tasks(self, host: ModelHost) -> bool:
         return any(runner not in host.processes.idle for runner in host.processes.signatures)

@@ -89,3 +89,19 @@ def test_a_lower_rate_under_another_load_undoes_nothing(load):
     app.run(6, requests=8, rate=10)
     app.run(600, rate=6, **load)
     assert app.threads == 1
+
+
+@pytest.mark.parametrize(("running", "mix"), [([], (1, 4)), ([4, 1], (1, 4)), ([2, 1, 1], (2, 2)), ([1] * 3, (3, 1))])
+def test_a_choice_from_the_running_processes_fits_the_cores(running, mix):
+    policy = ThreadPolicy(4)
+    policy.start_from(running)
+    assert policy.choice[:2] == mix
+
+
+def test_a_failed_return_from_a_slower_mix_is_tried_again():
+    policy, period = ThreadPolicy(4), Period(seconds=100, cores=4, requests=8, rate=50, processes_max=4)
+    policy.observe(period._replace(rate=100), 1, 100)
+    policy.observe(period, 1, 200)
+    policy.start_from([1] * 4)
+    policy.observe(period, 1, 2000)
+    assert policy.choice.threads == 4
