@@ -62,6 +62,13 @@ def test_a_container_is_not_quiet_while_it_computes_or_opens_ports():
     assert quiet.seconds({80: READY}, 2.01, 5) == 0
 
 
+@pytest.mark.parametrize(("cores", "quiet_s"), [(0.08, 3), (0.15, 3), (0.3, 0)])
+def test_a_server_that_only_polls_is_quiet_on_a_slow_cpu(cores, quiet_s):
+    quiet = Quiet(0)
+    seconds = [quiet.seconds({7860: READY}, cores * now_s, now_s) for now_s in range(4)]
+    assert seconds[-1] == quiet_s
+
+
 @pytest.mark.parametrize("cores", [0.3, 0.9, 4])
 def test_reports_of_load_lose_no_cpu_time_that_is_measured_less_often(cores):
     cpu = SmoothCpu(0, 0)

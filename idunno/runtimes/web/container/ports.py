@@ -2,7 +2,7 @@
 
 A server may open a helper's port first, and its own only after its model has loaded. So only an
 expected port is taken at once. Any other choice, and any refusal, waits until the container is
-quiet: it uses no CPU time, and its ports do not change.
+quiet: it uses little CPU time, and its ports do not change.
 """
 
 from __future__ import annotations

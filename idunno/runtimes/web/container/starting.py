@@ -25,8 +25,8 @@ PAGE_S: Final = 0.2
 PORTS_MAX: Final = 64
 NCCL_PORT: Final = 28028
 """That of its diagnostics. Its other ports are random."""
-BUSY_CORES: Final = 0.05
-"""An idle server's timers use less."""
+BUSY_CORES: Final = 0.2
+"""An idle server's timers use less: Gradio's take 0.08 of a 2 GHz core."""
 BUSY_WINDOW_S: Final = 1.0
 _is_metrics: Final = re.compile(rb"# (HELP|TYPE) ").match
 _EXIT_HINTS: Final = {
