@@ -241,22 +241,22 @@ async def test_a_model_that_is_taken_away_while_it_unloads_another_leaves_that_o
         assert states(w) == {"b": "ready"}
 
 
-async def test_a_version_that_comes_back_is_ready_only_when_one_worker_has_loaded_it(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("is_still_untried", "error"), [(True, "its library is gone"), (False, "")])
+async def test_a_version_that_comes_back_is_ready_only_when_one_worker_has_loaded_it(
+    tmp_path: Path, is_still_untried: bool, error: str
+) -> None:
     processes = Processes()
     async with full_world(tmp_path, processes, "a", room_for=2) as w:
         back = msgspec.structs.replace(w.scheduler.assignments[0], is_untried=True)
-        for error, told in (("its library is gone", back), ("", msgspec.structs.replace(back, is_untried=False))):
-            w.scheduler.assign()
-            # A failed model is also gone for a moment before its next try.
-            await until(lambda: w.scheduler.polls[-1].assignments_seen == w.scheduler.mark)
-            await until(lambda: not assigned_models(w.agent))
-            w.scheduler.reports.clear()
-            processes.load_errors = [ModelFailed("its library is gone")]
-            w.scheduler.assign(msgspec.structs.replace(back, load=False))  # another worker goes first
-            await until(lambda: states(w) == {"a": "fetching"})
-            w.scheduler.assign(told)  # it has failed, or it is ready
-            await until(lambda: bool(w.scheduler.reports))
-            assert w.scheduler.reports[0].error == error
+        w.scheduler.assign()
+        await until(lambda: not assigned_models(w.agent))
+        w.scheduler.reports.clear()
+        processes.load_errors = [ModelFailed("its library is gone")]
+        w.scheduler.assign(msgspec.structs.replace(back, load=False))  # another worker goes first
+        await until(lambda: states(w) == {"a": "fetching"})
+        w.scheduler.assign(msgspec.structs.replace(back, is_untried=is_still_untried))  # it has failed, or it is ready
+        await until(lambda: bool(w.scheduler.reports))
+        assert w.scheduler.reports[0].error == error
 
 
 async def test_a_sleeping_model_that_needs_more_than_the_user_allows_is_reported_when_it_is_needed(
