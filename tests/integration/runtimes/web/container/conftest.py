@@ -89,8 +89,8 @@ def _loop(monkeypatch):
 def load(tmp_path, container, _loop):
     apps = []
 
-    def load(command=SERVER, route="/predict", toml="", **variables):
-        settings = Container("0" * 64, "amd64", command, exposed=(container.port,))
+    def load(command=SERVER, route="/predict", toml="", exposed=(container.port,), **variables):
+        settings = Container("0" * 64, "amd64", command, exposed=exposed)
         (tmp_path / ENTRY).write_bytes(msgspec.json.encode({"launch": Launch(route=route, container=settings)}))
         (tmp_path / "model.toml").write_text(toml)
         predictor = load_container(Setup(tmp_path, tmp_path, variables=variables), settings, container)

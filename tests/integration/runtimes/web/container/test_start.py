@@ -37,6 +37,15 @@ def test_a_long_wait_for_another_port_names_the_option(load, container, monkeypa
     assert [f"`--port {container.port}`" in one for one in load().warnings] == [True]
 
 
+@pytest.mark.parametrize("is_confirmed", [False, True])
+def test_a_guessed_port_that_contradicts_expose_gets_a_warning(load, container, monkeypatch, is_confirmed):
+    monkeypatch.setattr("idunno.runtimes.web.container.ports.UNLIKELY_S", 0)
+    monkeypatch.setattr("idunno.runtimes.web.container.ports.LIKELY_S", 0)
+    predictor = load(exposed=(80,), **({"PORT": str(container.port)} if is_confirmed else {}))
+    assert predictor.port == container.port
+    assert [str(container.port) in one for one in predictor.warnings] == ([] if is_confirmed else [True])
+
+
 @pytest.mark.slow
 def test_a_server_that_responds_503_is_awaited(load):
     app = load(route="", LOADING="3").web
