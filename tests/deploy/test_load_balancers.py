@@ -209,6 +209,24 @@ def test_no_request_fails_when_a_node_is_killed(site):
         site.wait_for(name, 200)
 
 
+def test_a_request_whose_body_is_late_outlasts_a_killed_node(site):
+    name = next(name for name in site.cluster.names() if name != site.worker_of("shop"))
+    site.wait_until_used(name)
+    body = b'["late"]'
+    with ExitStack() as stack:
+        ports = (NGINX, HAPROXY) * 6  # they are open together, so each node gets some
+        clients = [stack.enter_context(closing(Client(site.ca_file, "127.0.0.1", port, site.key))) for port in ports]
+        for client in clients:
+            client.connection.request("POST", "/models/writer", headers=client.headers | {"Content-Length": len(body)})
+        assert site.status("127.0.0.1", HAPROXY) == 200  # by now it has read those headers
+        site.cluster.kill(name)
+        stack.callback(site.wait_for, name, 200)
+        stack.callback(site.cluster.start_node, name)
+        for client in clients:
+            client.connection.send(body)
+        assert {client.connection.getresponse().status for client in clients} == {200}
+
+
 def test_the_last_node_is_still_used_without_a_quorum(site):
     last = site.worker_of("writer")
     with closing(Client(site.ca_file, address_of(last), 443, site.key)) as client:
