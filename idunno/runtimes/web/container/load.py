@@ -91,12 +91,12 @@ def _start(setup: Setup, settings: Container, container: AppContainer) -> Startu
 
 def _warnings(server: Probe, setup: Setup, settings: Container) -> list[str]:
     warnings, port = [], server.address[1]
-    if (waited_s := time.monotonic() - server.answered_s) >= LONG_WAIT_S:
+    if settings.exposed and port not in _port_choice(setup, settings).expected:
+        warnings.append(f"port {port} is used, but EXPOSE lacks it: confirm or change it with `idunno deploy --port`")
+    elif (waited_s := time.monotonic() - server.answered_s) >= LONG_WAIT_S:
         warnings.append(
             f"port {port} was ready, but idunno waited {waited_s:.0f} s for another: avoid that with `--port {port}`"
         )
-    if settings.exposed and port not in _port_choice(setup, settings).expected:
-        warnings.append(f"idunno chose port {port}, which the image's EXPOSE lacks: confirm or change it with `--port`")
     if _links_to_root(server.page) and not setup.hosts and not settings.framework:  # `deploy` prints its link
         warnings.append(_NEEDS_A_HOST)
     return warnings

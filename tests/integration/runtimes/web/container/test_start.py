@@ -43,7 +43,7 @@ def test_a_guessed_port_that_contradicts_expose_gets_a_warning(load, container, 
     monkeypatch.setattr("idunno.runtimes.web.container.ports.LIKELY_S", 0)
     predictor = load(exposed=(80,), **({"PORT": str(container.port)} if is_confirmed else {}))
     assert predictor.port == container.port
-    assert [str(container.port) in one for one in predictor.warnings] == ([] if is_confirmed else [True])
+    assert ["EXPOSE" in one for one in predictor.warnings] == ([] if is_confirmed else [True])
 
 
 @pytest.mark.slow
