@@ -35,8 +35,8 @@ PIP_ARGS = ["--no-index", "--find-links=/srv/wheels"]
 TOKEN = re.compile(r"idunno-[a-z2-7]{100}")
 SECRET = "hush \"$HOME\" \\ 100% 'é'"
 RUN_S = 1500
-PREVIOUS, PREVIOUS_COMMIT = "0.6.0", "d97b52fd"
-PREVIOUS_MACHINE_VERSION = 9
+PREVIOUS, PREVIOUS_COMMIT = "0.7.0", "cb1307be"
+PREVIOUS_MACHINE_VERSION = 10
 
 
 def build_wheel(source, folder):

@@ -15,7 +15,7 @@ from idunno.base.errors import IdunnoError
 from idunno.node.directory.identity import running_pid
 from tests.cluster.harness import TOP, Cluster, until
 
-PREVIOUS, PREVIOUS_COMMIT = "0.6.0", "d97b52fd89529911e9c4e229f70a50ec864c5c5a"
+PREVIOUS, PREVIOUS_COMMIT = "0.7.0", "cb1307be4f83cb6182ddbe7f10d889a2edd6cb6e"
 
 
 def git(*words: str) -> bytes:

@@ -7,9 +7,11 @@ import pytest
 
 import idunno
 from tests.cluster.harness import TOP, Cluster, CommandFailed, free_ports, until
-from tests.cluster.membership.old_releases import PREVIOUS_COMMIT, Mixed, old_release
+from tests.cluster.membership.old_releases import Mixed, old_release
 from tests.cluster.volumes.way_back import WayBack
 
+NO_RESTORES_COMMIT = "d97b52fd"
+"""Release 0.6.0, which cannot restore the volume of a running app."""
 MODEL = """
 import sqlite3
 db = sqlite3.connect("app.db", check_same_thread=False, isolation_level=None)
@@ -47,7 +49,7 @@ def test_an_owner_gets_earlier_files_back(tmp_path):
         assert oldest not in owner.copies()
 
 
-def test_a_volume_of_the_previous_release_keeps_its_files_and_copies(tmp_path):
+def test_a_volume_of_an_older_release_keeps_its_files_and_copies(tmp_path):
     (project := tmp_path / "project").mkdir()
 
     def add():
@@ -62,7 +64,7 @@ def test_a_volume_of_the_previous_release_keeps_its_files_and_copies(tmp_path):
     def before_rollout():
         return [one["number"] for one in cluster.json("volume", "show", "m")["copies"] if one["precedes_rollout"]]
 
-    with Mixed(3, old_release(tmp_path / "old", PREVIOUS_COMMIT)) as cluster:
+    with Mixed(3, old_release(tmp_path / "old", NO_RESTORES_COMMIT)) as cluster:
         cluster.old_command("config", "m", "--volume", "app.db")
         for version in (1, 2):
             (project / "model.py").write_text(f"{MODEL}# {version}")

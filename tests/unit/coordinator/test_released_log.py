@@ -56,6 +56,13 @@ DIGESTS_9 = {
     2000: "5d3f8b3eb226102fd49c39e434b16c50fbdf02dd83e9943412dd5d9c2918e3d4",
     3000: "e1ad1b976b3eee37ebba987660bd1eebe1fe2ac011e1023e37a5e9c40441ce1d",
 }
+LOG_10 = LOG.with_name("version-10.log.xz")
+"""A random history by release 0.7.0, up to version 10."""
+DIGESTS_10 = {
+    1000: "0fb4acb62a76d014953a949319a919bc0242350ea5d33629aca56515bf009f3b",
+    2000: "45d3b821611f2d349090d07e9ca36ebc8d749cd8b3c54baaad2036449c16a886",
+    3000: "874ed279598a59344d550913b4d7d3c3f8e6baa4ac24a3de9c62fc73736784ea",
+}
 
 
 def _log(path: Path = LOG) -> list[bytes]:
@@ -64,8 +71,8 @@ def _log(path: Path = LOG) -> list[bytes]:
 
 @pytest.mark.parametrize(
     ("path", "digests", "version"),
-    [(LOG, DIGESTS, 4), (LOG_6, DIGESTS_6, 6), (LOG_7, DIGESTS_7, 7), (LOG_8, DIGESTS_8, 8), (LOG_9, DIGESTS_9, 9)],
-    ids=["4", "6", "7", "8", "9"],
+    [(LOG, DIGESTS, 4), (LOG_6, DIGESTS_6, 6), (LOG_7, DIGESTS_7, 7), (LOG_8, DIGESTS_8, 8), (LOG_9, DIGESTS_9, 9), (LOG_10, DIGESTS_10, 10)],
+    ids=["4", "6", "7", "8", "9", "10"],
 )
 def test_a_log_makes_the_machine_that_its_own_release_made(path, digests, version) -> None:
     whole, restored = ClusterStateMachine(), ClusterStateMachine()
