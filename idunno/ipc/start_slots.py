@@ -14,9 +14,9 @@ import errno
 import logging
 import os
 import socket
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
-from typing import Final
+from typing import Final, TypeAlias
 
 log = logging.getLogger("idunno.node")
 
@@ -26,6 +26,13 @@ WAIT_S: Final = 180.0
 """After this long, a process starts without a slot."""
 POLL_S: Final = 0.02
 POLL_MAX_S: Final = 1.0
+
+WaitForIdle: TypeAlias = Callable[[asyncio.Event], Awaitable[None]]
+"""Returns when a core is idle, or when the event is set because somebody now needs the process."""
+
+
+async def no_wait(is_needed: asyncio.Event) -> None:
+    """The WaitForIdle of a machine whose cores are not known."""
 
 
 class StartSlots:
@@ -56,15 +63,19 @@ class StartSlots:
                 self._slot = None
 
     def _take(self) -> bool:
-        """Bind a free name, if there is one."""
-        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as claim:
-            for name in self._names:
-                try:
-                    claim.bind(name)
-                except OSError as error:
-                    if error.errno != errno.EADDRINUSE:
-                        raise
-                else:
-                    self._slot = claim.dup()
-                    return True
-        return False
+        self._slot = claim(self._names)
+        return self._slot is not None
+
+
+def claim(names: Iterable[str]) -> socket.socket | None:
+    """Bind the first free one of these names, until the socket is closed. Raises OSError."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as claimed:
+        for name in names:
+            try:
+                claimed.bind(name)
+            except OSError as error:
+                if error.errno != errno.EADDRINUSE:
+                    raise
+            else:
+                return claimed.dup()
+    return None

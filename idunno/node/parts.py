@@ -335,6 +335,7 @@ class Parts:
             prepare_replay=replays.prepare,
             settings=settings,
             runs=self._runs,
+            wait_for_idle=platform.wait_for_idle,
         )
 
         def follow_on_call(index: Index, effect: Effect) -> None:

@@ -34,7 +34,7 @@ from idunno.grep.ripgrep import CountLines, count_lines
 from idunno.ipc.packets import Pair, pair
 from idunno.ipc.spawn import Spawn as SpawnGateway
 from idunno.ipc.spawn import spawn_gateway
-from idunno.ipc.start_slots import StartSlots
+from idunno.ipc.start_slots import StartSlots, WaitForIdle, no_wait
 from idunno.jobs.store import External
 from idunno.models.hosted.devices import Gpu
 from idunno.node.directory.config import NodeConfig
@@ -44,6 +44,7 @@ from idunno.node.services.user_code import node_sandboxes
 from idunno.node.system.bind_host import bind_host
 from idunno.node.system.cores import usable_cores
 from idunno.node.system.disk import RealDisk, ThreadOffload
+from idunno.node.system.idle_cores import IdleCores
 from idunno.node.system.load import Load
 from idunno.node.system.memory import Memory
 from idunno.node.system.sync_latency import SyncLatency
@@ -80,6 +81,8 @@ class Platform(msgspec.Struct, frozen=True, kw_only=True):
     """A monotonic clock that keeps running while the machine sleeps. None: the loop's."""
     rng: random.Random
     spawn_runner: RunnerFactory
+    wait_for_idle: WaitForIdle = no_wait
+    """Precedes the start of a process that nobody needs yet."""
     sandboxes: Sandboxes | None = None
     """None: this node runs no user code."""
     spawn_search: Spawn
@@ -191,6 +194,7 @@ def real_platform(directory: Path, config: NodeConfig, identity: Identity, log_t
         steady_ms=steady_ms,
         rng=random.Random(secrets.randbits(256)),
         spawn_runner=ChildFactory(sandboxes, channels, start_slots),
+        wait_for_idle=IdleCores().wait,
         sandboxes=sandboxes,
         spawn_gateway=partial(spawn_gateway, start_slots),
         passes_sockets=True,

@@ -36,6 +36,7 @@ from idunno.base.ids import NodeId, Term
 from idunno.base.tasks import Tasks, abandon, begin, end, is_set_within
 from idunno.base.text import one_line
 from idunno.coordinator.state_machine.schema.records import ModelFile
+from idunno.ipc.start_slots import WaitForIdle, no_wait
 from idunno.models.hosted.devices import Gpu
 from idunno.models.hosted.needs import UNREPORTED, Resources
 from idunno.models.hosted.web import WEB
@@ -170,6 +171,7 @@ class Agent:
         prepare_replay: PrepareReplay | None = None,
         settings: SettingsSource | None = None,
         runs: Runs | None = None,
+        wait_for_idle: WaitForIdle = no_wait,
     ) -> None:
         self._settings = settings or SettingsSource()
         self._me, self._boot, self._call, self._disk, self._rng = me, boot, call_scheduler, disk, rng
@@ -177,7 +179,7 @@ class Agent:
         self._files, self.code, self._mismatched = files, code or ModelCode(), mismatched
         self._cache = Cache(disk, files, bytes_max=self._config.cache_bytes)
         self.drop_inputs = self._cache.drop_inputs
-        self._warm_runners = WarmRunners(spawn, is_on=self._config.warm_runner)
+        self._warm_runners = WarmRunners(spawn, is_on=self._config.warm_runner, wait_for_idle=wait_for_idle)
         limit, is_strict = self._config.memory_bytes, self._config.memory_is_strict
         memory = ModelMemory(limit, strict=is_strict, gpus=self._config.gpus, targets=self._settings.targets)
         self._quick_loads = QuickLoads(disk)

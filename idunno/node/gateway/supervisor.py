@@ -5,7 +5,8 @@
 # Rule 2: the node's loop never waits for the gateway. The newest unsent state of each model and
 #         channel is sent when there is room.
 # Rule 3: the first gateway is started when there is a model, or a client connects. A cluster that
-#         only stores files needs none. On a crowded machine it waits for the first request.
+#         only stores files needs none. After the first deploy it waits for an idle core or a
+#         request, and on a crowded machine for a request alone.
 # Rule 4: an old gateway is gone before the next one gets the channels.
 # Rule 5: until the node has caught up, its state machine is stale. The gateway is sent no key,
 #         route or channel, and refuses requests (gateway/protocols/common/starting.py).
@@ -68,6 +69,7 @@ from idunno.gateway.inference.core.request import ModelRoute
 from idunno.ipc.outbox import Outbox
 from idunno.ipc.packets import Bytes, Ended, Packet, Packets, Pair, close_all, pair
 from idunno.ipc.spawn import Spawn
+from idunno.ipc.start_slots import WaitForIdle, no_wait
 from idunno.node.domain.feed import DomainFeed
 from idunno.node.gateway.app_addresses import assigned_hosts, domain_names
 from idunno.node.gateway.app_links import AppLinkUpdates
@@ -123,6 +125,7 @@ class GatewaySupervisor:
         on_demand: Callable[[list[Demand]], None] | None = None,
         store: FileClient | None = None,
         pair: Pair = pair,
+        wait_for_idle: WaitForIdle = no_wait,
     ) -> None:
         self._name, self._machine, self._channels, self._spawn, self._pair = name, machine, channels, spawn, pair
         self._sockets: Sequence[socket.socket] = ()
@@ -157,6 +160,7 @@ class GatewaySupervisor:
         self._last_batch_id, self._last_message_s = 0, 0.0
         self.starts_ahead = True
         """Whether a model is reason enough to start the gateway."""
+        self._wait_for_idle, self._is_start_planned = wait_for_idle, False
         self._start_requested, self._has_started = asyncio.Event(), asyncio.Event()
         self._is_caught_up = False
         self._readiness = Readiness()
@@ -275,7 +279,7 @@ class GatewaySupervisor:
     async def send_batch(self, batch: Predict, data: bytes, timeout_s: float) -> tuple[Predicted, bytes]:
         """Send a batch to a process of this node. Raises Exhausted, NotReady, DeadlineExceeded."""
         self.check_caught_up()
-        if not (self.starts_ahead or self._has_started.is_set() or self._stopping.is_set()):
+        if not (self._has_started.is_set() or self._stopping.is_set()):
             await self.start_now(min(START_S, timeout_s))
         model = batch.model
         # A stream stays here. `wake` is a second round: no other node had the model loaded.
@@ -369,8 +373,15 @@ class GatewaySupervisor:
     # -- the process -------------------------------------------------------------------------------
 
     def _start_ahead(self) -> None:
-        if self.starts_ahead:
+        if self.starts_ahead and not self._is_caught_up:  # after a restart, clients are waiting
             self._start_requested.set()
+        elif self.starts_ahead and not (self._is_start_planned or self._start_requested.is_set()):
+            self._is_start_planned = True
+            self._tasks.begin(self._start_when_idle(), "start of the gateway")
+
+    async def _start_when_idle(self) -> None:
+        await self._wait_for_idle(self._start_requested)
+        self._start_requested.set()
 
     async def _keep_running(self) -> None:
         loop, backoff_s = asyncio.get_running_loop(), RESTART_S

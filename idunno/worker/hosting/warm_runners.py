@@ -2,6 +2,7 @@
 #
 # Rule 1: The plain spare always waits. Others wait while unloaded models need them
 #         (core/idle_models.py).
+# Rule 2: A spare that no model needs yet starts when a core is idle, or when it is taken.
 from __future__ import annotations
 
 import asyncio
@@ -11,6 +12,7 @@ from typing import Final, NamedTuple
 
 from idunno.base.errors import IdunnoError, ModelFailed
 from idunno.base.tasks import end, is_set_within
+from idunno.ipc.start_slots import WaitForIdle, no_wait
 from idunno.worker.core.idle_models import PLAIN, Spare
 from idunno.worker.core.process_spec import ProcessSpec
 from idunno.worker.hosting.runner import Runner, RunnerFactory
@@ -26,10 +28,10 @@ NEEDED_DELAY_S: Final = 0.05
 
 class _Waiting(NamedTuple):
     runner: asyncio.Task[Runner | None]  # None: it did not start
-    is_taken: asyncio.Event
+    is_due: asyncio.Event  # it has been taken, or a model needs it
 
     async def take(self) -> Runner | None:
-        self.is_taken.set()
+        self.is_due.set()
         try:
             return await self.runner
         except asyncio.CancelledError:  # the start was cancelled too, or finished just before
@@ -46,13 +48,15 @@ async def _close_started(start: asyncio.Task[Runner | None]) -> None:
 class WarmRunners:
     """Starts processes for models. `is_on`: spares may wait with their runtimes imported."""
 
-    def __init__(self, spawn: RunnerFactory, *, is_on: bool) -> None:
-        self._spawn, self.is_on = spawn, is_on
+    def __init__(self, spawn: RunnerFactory, *, is_on: bool, wait_for_idle: WaitForIdle = no_wait) -> None:
+        self._spawn, self.is_on, self._wait_for_idle = spawn, is_on, wait_for_idle
         self._waiting: dict[Spare, _Waiting] = {}
         self._needed: Set[Spare] = frozenset()
 
     async def keep(self, needed: Set[Spare]) -> None:
         """Have these spares from now on, and the plain one."""
+        for spare in (needed - self._needed) & self._waiting.keys():
+            self._waiting[spare].is_due.set()
         self._needed = needed
         for spare in (PLAIN, *sorted(needed)):
             self._warm(spare)
@@ -84,9 +88,9 @@ class WarmRunners:
 
     def _warm(self, spare: Spare, after_s: float = 0.0) -> None:
         if self.is_on and spare not in self._waiting:
-            is_taken = asyncio.Event()
-            task = asyncio.create_task(self._start_soon(spare, is_taken, after_s), name="warm runner")
-            self._waiting[spare] = _Waiting(task, is_taken)
+            is_due = asyncio.Event()
+            task = asyncio.create_task(self._start_soon(spare, is_due, after_s), name="warm runner")
+            self._waiting[spare] = _Waiting(task, is_due)
 
     async def _end(self, spares: Set[Spare]) -> None:
         tasks = [self._waiting.pop(spare).runner for spare in sorted(spares)]
@@ -94,9 +98,11 @@ class WarmRunners:
         for task in tasks:
             await _close_started(task)
 
-    async def _start_soon(self, spare: Spare, is_taken: asyncio.Event, after_s: float) -> Runner | None:
-        """Start a process when it is taken, or after `after_s`."""
-        await is_set_within(is_taken, after_s)
+    async def _start_soon(self, spare: Spare, is_due: asyncio.Event, after_s: float) -> Runner | None:
+        """Start a process when it is due, or else after `after_s`, as in rule 2."""
+        await is_set_within(is_due, after_s)
+        if spare not in self._needed:
+            await self._wait_for_idle(is_due)
         try:
             runner = await self._start(spare.environment)
             try:

@@ -11,7 +11,7 @@ from typing import Any, cast
 
 import pytest
 
-from idunno.base.errors import Conflict, NotReady, Unavailable
+from idunno.base.errors import Conflict, DeadlineExceeded, NotReady, Unavailable
 from idunno.base.ids import Index
 from idunno.coordinator.state_machine.schema.effects import ModelChanged, RosterChanged
 from idunno.gateway.access.core.keys import Key
@@ -81,12 +81,18 @@ class Gateways:
 
 
 class World:
-    def __init__(self, user_calls: UserCalls | None = None) -> None:
+    def __init__(self, user_calls: UserCalls | None = None, **options) -> None:
         self.registry, self.channels, self.gateways = Registry(), ProcessChannels(), Gateways()
         self.machine = machine_with(self.registry)
         self.asked: list[Predict] = []
         self.process = GatewaySupervisor(
-            "n1", self.machine, self.channels, self.gateways, lambda asked, data: self.asked.append(asked), user_calls
+            "n1",
+            self.machine,
+            self.channels,
+            self.gateways,
+            lambda asked, data: self.asked.append(asked),
+            user_calls,
+            **options,
         )
 
     def load(self) -> ProcessChannel:
@@ -214,6 +220,26 @@ async def test_on_a_crowded_machine_the_first_batch_starts_the_gateway() -> None
     await next_kind(w, ChannelOpened)
     w.gateways.say(Predicted((await next_kind(w, Predict)).id, b"answer"))
     assert (await asking)[0].response == b"answer"
+    await w.process.stop()
+
+
+@pytest.mark.parametrize("reason", ["an idle core", "a batch", "a restart"])
+async def test_on_a_busy_machine_the_gateway_starts_only_for_a_reason(reason) -> None:
+    is_idle = asyncio.Event()
+    w = World(None, wait_for_idle=lambda is_needed: is_idle.wait())
+    if reason != "a restart":
+        w.process.caught_up()
+    w.process.start([])
+    w.process.caught_up()
+    w.load()
+    await asyncio.sleep(1)
+    assert w.process.is_needed == (reason == "a restart")
+    if reason == "an idle core":
+        is_idle.set()
+    elif reason == "a batch":
+        with pytest.raises(DeadlineExceeded):  # this gateway does not answer
+            await w.process.send_batch(Predict(0, "m", 1, b"question"), b"", 1.0)
+    await next_kind(w, ChannelOpened)
     await w.process.stop()
 
 
