@@ -12,6 +12,7 @@ import click
 MODULES: Final = {
     "files": ("put", "get", "ls"),
     "jobs": ("infer", "jobs", "results"),
+    "local_nodes": ("up", "down"),
     "members": ("status", "members"),
     "models": ("deploy", "models"),
     "predictions": ("predict",),

@@ -19,7 +19,7 @@ from idunno.base.errors import NotReady, PermissionDenied
 from idunno.base.tasks import Tasks
 from idunno.gateway.access.access import Access
 from idunno.gateway.access.core.keys import Key, Keys, KeyState
-from idunno.gateway.control.messages import WEB_APP, Address, AppLink
+from idunno.gateway.control.messages import Address, AppLink
 from idunno.gateway.http import config
 from idunno.gateway.http.connection import Connection
 from idunno.gateway.http.guard import Guard
@@ -38,6 +38,7 @@ from idunno.gateway.protocols.native.routes import NativeRoutes
 from idunno.gateway.protocols.oip.routes import OipRoutes, ReadLarge
 from idunno.gateway.protocols.openai import errors as openai_errors
 from idunno.gateway.protocols.openai import routes as openai
+from idunno.gateway.protocols.registry import WEB_APP
 from idunno.gateway.protocols.web.routes import WebRouter
 from idunno.wire.calls import Role
 from idunno.wire.http_keys import PREDICT, Rights

@@ -25,7 +25,6 @@ from idunno.gateway.access.core.keys import Keys
 from idunno.gateway.app_links import AppLinks
 from idunno.gateway.channels.node_link import NodeLink
 from idunno.gateway.control.messages import (
-    GRPC,
     Address,
     ChannelCloses,
     ControlResponse,
@@ -53,6 +52,7 @@ from idunno.gateway.inference.core.web_calls import WebCall
 from idunno.gateway.inference.dispatcher import Dispatcher
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.inference.spinning import LoopSpinner
+from idunno.gateway.protocols.registry import GRPC
 from idunno.gateway.protocols.rpc.requests import RpcRequests
 from idunno.gateway.protocols.web.core.hosts import HostNames
 from idunno.gateway.reader_process import ReaderProcess

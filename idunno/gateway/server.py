@@ -18,7 +18,7 @@ from idunno.gateway.access.access import Access, OwnUser, with_api_keys
 from idunno.gateway.access.clients import Connect, UserClients, no_node
 from idunno.gateway.access.connection_user import own_user
 from idunno.gateway.access.core.keys import Keys
-from idunno.gateway.control.messages import GRPC, MLFLOW, WEB_APP, Address
+from idunno.gateway.control.messages import Address
 from idunno.gateway.http import config, cors, request
 from idunno.gateway.http.guard import Guard
 from idunno.gateway.http.proxies import TrustedProxies
@@ -39,6 +39,7 @@ from idunno.gateway.protocols.oip.repository import Repository
 from idunno.gateway.protocols.oip.routes import OipRoutes, ReadLarge, read_here
 from idunno.gateway.protocols.openai import errors as openai_errors
 from idunno.gateway.protocols.openai import routes as openai
+from idunno.gateway.protocols.registry import GRPC, MLFLOW, WEB_APP
 from idunno.gateway.protocols.web.core.hosts import HostNames
 from idunno.gateway.protocols.web.host_routes import HostRouter
 from idunno.gateway.protocols.web.routes import WebRouter

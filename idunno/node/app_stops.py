@@ -11,15 +11,17 @@ import asyncio
 import logging
 import math
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from idunno.base.errors import DeadlineExceeded
 from idunno.base.ids import NodeId
 from idunno.node.directory.config import CONFIG_FILE, NodeConfig
-from idunno.node.system.context import NodeContext
 from idunno.wire.calls import Call, Empty, Method, Role
+
+if TYPE_CHECKING:
+    from idunno.node.system.context import NodeContext
 
 log = logging.getLogger("idunno.node")
 

@@ -7,6 +7,7 @@ import re
 import subprocess
 import sys
 from collections import Counter, defaultdict
+from collections.abc import Iterator
 from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
@@ -93,11 +94,20 @@ NOT_IN_A_NODE = (
 
 @cache
 def nodes(path: Path) -> list[ast.AST]:
-    """The nodes of a file's syntax tree that the tests look at. Several look at every file."""
-    wanted = (ast.Import, ast.ImportFrom, ast.If, ast.Try, ast.Call)
-    return [node for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))) if isinstance(node, wanted)]
+    """The statements of a file that the tests look at. Several look at every file."""
+    wanted = (ast.Import, ast.ImportFrom, ast.If, ast.Try)
+    return [node for node in statements(ast.parse(path.read_bytes())) if isinstance(node, wanted)]
 
 
+def statements(parent: ast.AST) -> Iterator[ast.AST]:
+    """`ast.walk` would spend most of its time on expressions."""
+    for block in ("body", "orelse", "finalbody", "handlers", "cases"):
+        for node in getattr(parent, block, ()):
+            yield node
+            yield from statements(node)
+
+
+@cache
 def is_module(name: str) -> bool:
     return name.startswith("idunno.") and TOP.parent.joinpath(*name.split(".")).with_suffix(".py").exists()
 
@@ -239,6 +249,19 @@ def test_what_runs_a_node_loads_little_before_the_collector_is_off() -> None:
     assert done.stdout.strip() == "[]"
 
 
+@pytest.mark.parametrize(
+    ("module", "unneeded"),
+    [
+        ("idunno.node.admin.up_and_down", ("idunno.worker", "idunno.consensus.driver", "idunno.gateway.control")),
+        ("idunno.gateway.process", ("idunno.coordinator.state_machine.state", "numpy")),
+    ],
+)
+def test_up_and_the_gateway_load_no_running_parts_of_a_node(module: str, unneeded: tuple[str, ...]) -> None:
+    code = f"import sys, {module}; print([m for m in {unneeded!r} if m in sys.modules])"
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
+    assert done.stdout.strip() == "[]"
+
+
 def test_a_model_process_starts_without_asyncio() -> None:
     code = "import sys, idunno.runner.main; print([m for m in ('asyncio', 'ssl', 'pyarrow') if m in sys.modules])"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
@@ -251,7 +274,8 @@ def test_nothing_from_outside_is_unpickled_or_evaluated() -> None:
     for path in TOP.rglob("*.py"):
         for module in set(imports(path)) - ({"cloudpickle"} if path == writer else set()):
             assert module.split(".")[0] not in ("pickle", "marshal", "shelve", "dill", "cloudpickle"), path
-        for node in nodes(path):
+        source = path.read_bytes()
+        for node in ast.walk(ast.parse(source)) if re.search(rb"\b(eval|exec)\b", source) else ():
             if isinstance(node, ast.Call) and isinstance(node.func, ast.Name):
                 assert node.func.id not in ("eval", "exec"), f"{path}: {ast.unparse(node)}"
 

@@ -17,6 +17,7 @@ from idunno.gateway.inference.core.health import FailingVersion
 from idunno.gateway.inference.core.history import KEPT_MAX, PastRequest
 from idunno.gateway.inference.core.request import ModelRoute
 from idunno.gateway.inference.core.stats import Counts
+from idunno.gateway.protocols.registry import MLFLOW
 from idunno.ipc.inference import Cost
 from idunno.models.hosted.domain import Domain
 from idunno.scheduler.api.applications import Application, ApplicationStats
@@ -42,14 +43,6 @@ class Listen(msgspec.Struct, frozen=True, tag="listen"):
     """Host and port for other gateways that do not use the node's port; 0: any free port."""
     own_names: list[str] = []
     """All host names of this node, including `hosts`. None of them leads to a web app."""
-
-
-GRPC: Final = "grpc"
-"""In place of a compatibility protocol: the Open Inference Protocol over gRPC."""
-MLFLOW: Final = "mlflow:"
-"""Before a model's name: idunno's own routes, and MLflow's for that model at the root."""
-WEB_APP: Final = "web:"
-"""Before a model's name: only that web app, at the root."""
 
 
 class Address(msgspec.Struct, frozen=True):

@@ -15,6 +15,12 @@ PROTOCOLS: Final[dict[str, str]] = {
     "torchserve": "idunno.gateway.protocols.torchserve.routes",
 }
 """The module of each."""
+GRPC: Final = "grpc"
+"""In place of a compatibility protocol: the Open Inference Protocol over gRPC."""
+MLFLOW: Final = "mlflow:"
+"""Before a model's name: idunno's own routes, and MLflow's for that model at the root."""
+WEB_APP: Final = "web:"
+"""Before a model's name: only that web app, at the root."""
 
 
 def check_protocol(name: str) -> None:

@@ -14,7 +14,7 @@ from typing import Final
 
 from idunno.base.errors import Conflict, InvalidArgument
 from idunno.base.installing.python import extra_command
-from idunno.gateway.control.messages import GRPC
+from idunno.gateway.protocols.registry import GRPC
 from idunno.node.directory.config import HttpAddress, NodeConfig, http_addresses, parse_address
 from idunno.node.system.bind_host import bind_host
 

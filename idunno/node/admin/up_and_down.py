@@ -30,7 +30,6 @@ from idunno.models.hosted.needs import NO_LABELS, checked_labels
 from idunno.node.admin.background import spawn
 from idunno.node.admin.init_and_join import make_cluster
 from idunno.node.admin.local_ports import HOST, bind_problem, free_addresses, parse_served, ports_of, with_served
-from idunno.node.admin.purge import delete_cluster
 from idunno.node.admin.readiness import ALL_LEFT, ask, raise_version, until_ready
 from idunno.node.admin.restarter import start_restarter, stop_restarter
 from idunno.node.admin.up_directory import (
@@ -347,6 +346,8 @@ def down(directory: Path, purge: bool = False) -> dict[str, Any]:
     check_cluster(directory)
     if not purge:
         return _down(directory)
+    from idunno.node.admin.purge import delete_cluster  # with the code for Podman, which would slow `up`
+
     with exclusive(directory):
         if elsewhere := _elsewhere(directory):
             return _result(directory, elsewhere, NodeStops())

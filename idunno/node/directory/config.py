@@ -16,10 +16,9 @@ from idunno.base.ids import check_label
 from idunno.base.ids import parse_address as parse_address
 from idunno.base.toml_writer import toml_value
 from idunno.features.gpus.core.settings import GpuSettings, parse_settings
-from idunno.gateway.control.messages import GRPC, MLFLOW, WEB_APP
 from idunno.gateway.http.cors import parse_origins
 from idunno.gateway.http.proxies import TrustedProxies
-from idunno.gateway.protocols.registry import check_protocol
+from idunno.gateway.protocols.registry import GRPC, MLFLOW, WEB_APP, check_protocol
 from idunno.models.hosted.needs import CONTAINERS_FOR, checked_labels
 from idunno.models.hosted.sizes import size_in
 from idunno.models.hosted.stopping import VOLUME_STOP_TIMEOUT_S, WORK_S

@@ -6,14 +6,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.api import Member, active
-from idunno.node.system.context import NodeContext
 from idunno.wire.calls import Call, Empty, Method, Role
+
+if TYPE_CHECKING:
+    from idunno.node.system.context import NodeContext
 
 TIMEOUT_S: Final = 0.3
 KEPT_S: Final = 30.0

@@ -9,8 +9,9 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 
 from idunno.coordinator.api import Attention
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.gateway.control.messages import WEB_APP, Address, AppHost, DomainNames
+from idunno.gateway.control.messages import Address, AppHost, DomainNames
 from idunno.gateway.inference.core.request import ModelRoute
+from idunno.gateway.protocols.registry import WEB_APP
 from idunno.gateway.protocols.web.core.public import why_no_app, why_not_public
 from idunno.models.hosted.config import normal_host
 

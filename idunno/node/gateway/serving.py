@@ -22,9 +22,10 @@ from idunno.coordinator.state_machine.schema.effects import (
     RosterChanged,
 )
 from idunno.features.secrets.service.key_ring import KeyRing
-from idunno.gateway.control.messages import GRPC, WEB_APP, Address, Listen, Readiness
+from idunno.gateway.control.messages import Address, Listen, Readiness
 from idunno.gateway.http.cors import parse_origins
 from idunno.gateway.http.tls import http_context
+from idunno.gateway.protocols.registry import GRPC, WEB_APP
 from idunno.node.directory.config import NodeConfig, http_addresses, parse_address
 from idunno.node.directory.keyless import keyless_problem
 from idunno.node.domain.listeners import DomainListeners
@@ -85,6 +86,7 @@ class Serving:
             on_demand=agent.report_demand,
             store=FileClient(lambda: node.peers.to(node.id), offload=node.offload, rng=node.rng),
             pair=platform.packet_pair,
+            wait_for_idle=platform.wait_for_idle,
         )
         self.stats = self.gateway.stats
         self.domain = DomainListeners(node, config, self.gateway, ring, self._certify)

@@ -8,14 +8,16 @@ import contextlib
 import select
 import sys
 from collections.abc import Callable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from idunno.base.errors import WHEN_LOST
 from idunno.base.ids import NodeId
 from idunno.base.tasks import until_beat_s
-from idunno.consensus.driver import RaftDriver
-from idunno.membership.detector import Membership
-from idunno.node.members.known_members import MemberDirectory
+
+if TYPE_CHECKING:
+    from idunno.consensus.driver import RaftDriver
+    from idunno.membership.detector import Membership
+    from idunno.node.members.known_members import MemberDirectory
 
 POLL_S: Final = 0.5
 LASTS_S: Final = 3.0

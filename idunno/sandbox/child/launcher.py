@@ -142,10 +142,24 @@ def _prepare_imports(plan: Plan, package: str) -> None:
 
 def _compile(folder: str) -> None:
     """Store the bytecode of a folder."""
-    if os.access(folder, os.W_OK):
+    if os.access(folder, os.W_OK) and not _is_compiled(folder):
         import compileall
 
         compileall.compile_dir(folder, quiet=2)
+
+
+def _is_compiled(folder: str) -> bool:
+    """Whether each source is older than its bytecode. compileall takes ten times as long to see."""
+    suffix = f".{sys.implementation.cache_tag}.pyc"
+    try:
+        return all(
+            os.stat(f"{parent}/__pycache__/{name[:-3]}{suffix}").st_mtime >= os.stat(f"{parent}/{name}").st_mtime
+            for parent, _, names in os.walk(folder)
+            for name in names
+            if name.endswith(".py")
+        )
+    except OSError:
+        return False
 
 
 if __name__ == "__main__":

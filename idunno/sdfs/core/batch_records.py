@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from idunno.coordinator.state_machine.schema.names import JOBS
-from idunno.coordinator.state_machine.state.namespace import Namespace
+
+if TYPE_CHECKING:
+    from idunno.coordinator.state_machine.state.namespace import Namespace
 
 FOLDERS: Final = f"{JOBS}@"
 # "record" sorts after "input", so the expiry removes the content while the record says that it may.

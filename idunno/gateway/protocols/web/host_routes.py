@@ -18,11 +18,12 @@ from msgspec.structs import replace
 from idunno.base.errors import CATCHING_UP, Conflict, IdunnoError, InvalidArgument, NotFound, NotReady, PermissionDenied
 from idunno.gateway.access.access import Access
 from idunno.gateway.access.core.keys import has_key
-from idunno.gateway.control.messages import WEB_APP, Address, AppHost
+from idunno.gateway.control.messages import Address, AppHost
 from idunno.gateway.http import cors
 from idunno.gateway.http.guard import ADD_NAME, Guard, check_page, host_name, is_address
 from idunno.gateway.http.request import APP_HOST, DOMAIN_HOST, PUBLIC_HOST, TEXT, Handler, Request, Router
 from idunno.gateway.inference.service import InferenceService
+from idunno.gateway.protocols.registry import WEB_APP
 from idunno.gateway.protocols.web.core.hosts import HostNames
 from idunno.gateway.protocols.web.core.public import why_no_app
 from idunno.gateway.protocols.web.exchange import UNAVAILABLE

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from idunno.base.errors import InvalidArgument, NotFound, NotReady, PermissionDenied, TooLarge, Unauthenticated
 from idunno.gateway.access.access import KEY_HINT, Access
 from idunno.gateway.access.core.keys import KeyState
-from idunno.gateway.control.messages import WEB_APP, Address
+from idunno.gateway.control.messages import Address
 from idunno.gateway.http import config
 from idunno.gateway.http.errors import Unsupported
 from idunno.gateway.http.guard import Guard
@@ -26,6 +26,7 @@ from idunno.gateway.http.router import FOR_PREDICT, Action, HttpRoute
 from idunno.gateway.inference.core.request import ModelRoute
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common.predictions import wait_for_signature
+from idunno.gateway.protocols.registry import WEB_APP
 from idunno.gateway.protocols.web.core.headers import find_credential, for_app
 from idunno.gateway.protocols.web.core.public import why_not_public
 from idunno.gateway.protocols.web.exchange import UNAVAILABLE, Exchange, has_container

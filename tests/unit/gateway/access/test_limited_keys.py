@@ -15,11 +15,11 @@ from msgspec.structs import replace
 from idunno.base.errors import Unavailable
 from idunno.gateway.access.clients import UserClients
 from idunno.gateway.access.core.keys import Key, Keys
-from idunno.gateway.control.messages import GRPC, MLFLOW, WEB_APP, Address, AppHost
+from idunno.gateway.control.messages import Address, AppHost
 from idunno.gateway.inference.core.web_calls import WebCall, WebResponse
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.hydro.routes import ENDPOINT, PIPELINE, id_of
-from idunno.gateway.protocols.registry import PROTOCOLS
+from idunno.gateway.protocols.registry import GRPC, MLFLOW, PROTOCOLS, WEB_APP
 from idunno.gateway.protocols.web.core.hosts import HostNames
 from idunno.gateway.server import HttpServer
 from idunno.scheduler.api.applications import Application, Stage, Variant
