@@ -17,6 +17,7 @@ import pytest
 
 from tests import tiers
 from tests.support.loops import run
+from tests.support.needs import skip_lightgbm_without_openmp
 from tests.support.seeds import examples
 
 # The tests start hundreds of processes. Each would compile idunno anew if nothing compiled were
@@ -31,6 +32,7 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 # The libraries' threads would spin while they wait for a core that another test process has. That
 # doubles the CPU time of the tests of models.
 os.environ.update(OMP_WAIT_POLICY="passive", OPENBLAS_NUM_THREADS="1")
+skip_lightgbm_without_openmp()
 
 # They build images, disks and environments, so they run only when named.
 collect_ignore = ["containers", "deploy", "machines", "releases"]
@@ -89,6 +91,15 @@ def _garbage() -> Iterator[None]:
     yield
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture
+def forked_runners(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The test's own event loops fork plain runners, as the nodes of real clusters do."""
+    from tests.cluster import forked_children, forks
+
+    if forks.is_enabled():
+        forked_children.install(forks.server(forks.CHILD), monkeypatch.setattr)
 
 
 def pytest_runtest_setup() -> None:

@@ -1,8 +1,8 @@
-# Starts `python -m idunno` and `python -m idunno.node` by forking a server that has already
-# imported their modules. The imports take most of the CPU time of a command or of an idle node.
+# Starts our programs by forking a server that has already imported their modules. The imports take
+# most of the CPU time of a command, an idle node, a gateway or a model's process.
 #
 # Rule 1: a forked program is a real process, with its own session, environment, working directory,
-#         standard streams and exit status.
+#         descriptors and exit status.
 # Rule 2: only tests fork. Benchmarks and IDUNNO_LONG=1 start a new interpreter each time.
 # Rule 3: a server ends with the test process that started it.
 from __future__ import annotations
@@ -10,11 +10,8 @@ from __future__ import annotations
 import atexit
 import contextlib
 import functools
-import gc
-import importlib
 import json
 import os
-import runpy
 import select
 import signal
 import socket
@@ -22,57 +19,75 @@ import subprocess
 import sys
 import time
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 
-NODE = ("argparse", "uvloop", "idunno.node.run", "idunno.node.process")
-COMMAND = (
-    "idunno.cli.main",
-    "idunno.cli.root",
-    "idunno.client.api",
-    "idunno.client.connection.dial",
-    "idunno.client.deploy.steps",
-    "idunno.sdfs.client.file_client",
-)
-"""The modules that a server imports."""
+from idunno.ipc.spawn import HASH_SEED, VARIABLES
+
+NODE, COMMAND, CHILD = "node", "command", "child"
+"""The kinds of servers in fork_server.py. CHILD is for forked_children.py."""
 
 
 def is_enabled() -> bool:
     return "PYTEST_CURRENT_TEST" in os.environ and not os.environ.get("IDUNNO_LONG")
 
 
+@functools.cache
+def server(kind: str, _generation: int = 0) -> socket.socket:
+    """Forks of one generation share the random values that modules draw at import."""
+    ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+    with theirs:
+        process = subprocess.Popen(
+            [sys.executable, "-P", Path(__file__).with_name("fork_server.py"), kind],
+            stdin=theirs,
+            stdout=subprocess.DEVNULL,
+            env={**os.environ, **VARIABLES, **HASH_SEED} if kind == CHILD else None,
+            start_new_session=True,
+        )
+    atexit.register(process.wait)
+    atexit.register(process.kill)  # a node that a test has left may still hold the socket
+    return ours
+
+
 class Forked:
-    """`python -m ARGS`, with the part of subprocess.Popen's interface that the tests use."""
+    """`python -m ARGS`, with the part of subprocess.Popen's interface that the tests use.
+
+    `descriptors`: ours, by the numbers that they get there. Its other standard streams are null.
+    `children`: the server from which it forks its own children.
+    """
 
     def __init__(
         self,
+        requests: socket.socket,
         args: Sequence[str],
-        preloaded: tuple[str, ...],
         env: Mapping[str, str],
         cwd: str,
-        out: int,
-        err: int,
-        generation: int = 0,
+        descriptors: Mapping[int, int],
+        children: socket.socket | None = None,
     ) -> None:
-        """Forks of one `generation` share the random values that modules draw at import."""
         self.args = args
         self.returncode: int | None = None
-        self._reports, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
-        try:
-            with theirs:
-                request = json.dumps([args, dict(env), cwd]).encode()
-                socket.send_fds(_server(preloaded, generation), [request], [theirs.fileno(), out, err])
-            self.pid = int(self._reports.recv(100))
-        except (ConnectionError, ValueError) as error:
-            _server.cache_clear()  # the next test starts another one
-            raise AssertionError("the fork server has exited: see the captured stderr") from error
+        self.reports, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        """It gets the pid, and then the exit status."""
+        request = json.dumps([args, dict(env), cwd, list(descriptors)]).encode()
+        with theirs:
+            sent = [theirs.fileno(), *descriptors.values(), *([children.fileno()] if children else [])]
+            socket.send_fds(requests, [request], sent)
 
     def __del__(self) -> None:
-        self._reports.close()
+        self.reports.close()
+
+    @functools.cached_property
+    def pid(self) -> int:
+        """Waits for the server's imports."""
+        report = self.reports.recv(100)
+        assert report, "the fork server has exited: see the captured stderr"
+        return int(report)
 
     def wait(self, timeout: float | None = None) -> int:
-        if self.returncode is None:
-            if not select.select([self._reports], [], [], timeout)[0]:
+        if self.pid and self.returncode is None:
+            if not select.select([self.reports], [], [], timeout)[0]:
                 raise subprocess.TimeoutExpired(self.args, timeout)
-            self.returncode = int(self._reports.recv(100))
+            self.returncode = int(self.reports.recv(100))
         return self.returncode
 
     def poll(self) -> int | None:
@@ -88,12 +103,15 @@ class Forked:
     def terminate(self) -> None:
         self.send_signal(signal.SIGTERM)
 
+    def kill(self) -> None:
+        self.send_signal(signal.SIGKILL)
+
 
 def run(words: Sequence[str], env: Mapping[str, str], timeout_s: float) -> subprocess.CompletedProcess[str]:
     """Run `idunno WORDS` to its end and capture its output."""
     (out, their_out), (err, their_err) = os.pipe(), os.pipe()
     try:
-        process = Forked(["idunno", *words], COMMAND, env, os.getcwd(), their_out, their_err)
+        process = Forked(server(COMMAND), ["idunno", *words], env, os.getcwd(), {1: their_out, 2: their_err})
     finally:
         os.close(their_out)
         os.close(their_err)
@@ -111,64 +129,3 @@ def run(words: Sequence[str], env: Mapping[str, str], timeout_s: float) -> subpr
         os.close(out)
         os.close(err)
     return subprocess.CompletedProcess(words, status, captured[out].decode(), captured[err].decode())
-
-
-@functools.cache
-def _server(preloaded: tuple[str, ...], _generation: int) -> socket.socket:
-    ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
-    with theirs:
-        process = subprocess.Popen(
-            [sys.executable, "-P", __file__, *preloaded],
-            stdin=theirs,
-            stdout=subprocess.DEVNULL,
-            start_new_session=True,
-        )
-    atexit.register(process.wait)
-    atexit.register(ours.close)
-    return ours
-
-
-def _serve() -> tuple[list[str], dict[str, str], str]:
-    """Fork twice for each request: a process that reports the pid and the exit status, and the
-    program. Returns only in the program."""
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)
-    with socket.socket(fileno=os.dup(0)) as test:
-        while True:
-            request, descriptors, *_ = socket.recv_fds(test, 1 << 18, 3)
-            if not request:
-                os._exit(0)
-            if not os.fork():
-                break
-            for descriptor in descriptors:
-                os.close(descriptor)
-    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-    reports, *outputs = descriptors
-    if pid := os.fork():
-        for descriptor in (0, 1, 2, *outputs):
-            os.close(descriptor)
-        with contextlib.suppress(ConnectionError):  # the test has dropped its Forked
-            os.write(reports, b"%d" % pid)
-            os.write(reports, b"%d" % os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
-        os._exit(0)
-    os.setsid()
-    os.close(reports)
-    for number, descriptor in enumerate((os.open(os.devnull, os.O_RDONLY), *outputs)):
-        os.dup2(descriptor, number)
-        os.close(descriptor)
-    return json.loads(request)
-
-
-if __name__ == "__main__":
-    gc.disable()
-    for module in sys.argv[1:]:
-        importlib.import_module(module)
-    gc.freeze()
-    gc.enable()
-    sys.argv[:], environment, directory = _serve()
-    sys.stdin = sys.__stdin__ = open(0, closefd=False)  # noqa: SIM115 - the old objects know their old files
-    sys.stdout = sys.__stdout__ = open(1, "w", closefd=False)  # noqa: SIM115
-    sys.stderr = sys.__stderr__ = open(2, "w", 1, errors="backslashreplace", closefd=False)  # noqa: SIM115
-    os.environ.clear()
-    os.environ.update(environment)
-    os.chdir(directory)
-    runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)

@@ -19,7 +19,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final, TypeVar
 from unittest.mock import patch
@@ -37,6 +37,8 @@ from tests.cluster import forks
 T = TypeVar("T")
 
 TOP = Path(__file__).parents[2]
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "idunno-tests")
+"""What tests build once, and share between runs."""
 DIGITS = TOP / "examples" / "digits"
 COMMAND_TIMEOUT_S = 60.0
 LOOKS: Final = {"assignments", "jobs", "ls", "members", "models", "rates", "repair", "status", "versions", "where"}
@@ -52,10 +54,18 @@ time.time, time.time_ns = lambda: now() + ahead_s, lambda: now_ns() + ahead_s * 
 runpy.run_module("idunno.node", run_name="__main__", alter_sys=True)
 """
 
-# Below the ports that the system gives to outgoing connections (32,768 and up), a half of them for
-# each of two test processes, and somewhere else in it for each run.
-_half = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")) % 2
-_next_port = itertools.count(12_000 + _half * 10_000 + os.getpid() % 45 * 200, 16)
+
+def _port_blocks() -> Iterator[int]:
+    """Below the ports that the system gives to outgoing connections (32,768 and up), an equal part
+    for each test process. Each run begins somewhere else in it."""
+    processes = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", 1))
+    size = 20_000 // processes
+    first = 12_000 + size * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    blocks = range(first, first + size - 128, 16)
+    return itertools.islice(itertools.cycle(blocks), os.getpid() * 13 % len(blocks), None)
+
+
+_next_port = _port_blocks()
 
 
 def refuses(address: str) -> bool:
@@ -101,19 +111,13 @@ def until(condition: Callable[[], T | None], what: str, *, timeout_s: float = 30
         time.sleep(min(0.25, 0.05 + (time.monotonic() - began) / 5))  # each look takes time of the nodes
 
 
-def fork_node(node: Path, args: list[str], env: Mapping[str, str], cwd: str, out: int, err: int) -> forks.Forked:
+def fork_node(
+    node: Path, args: list[str], env: Mapping[str, str], cwd: str, out: int, err: int, *, real_children: bool = False
+) -> forks.Forked:
     """Each boot of a node comes from another server, so that it draws new random values."""
     boots = int((node / BOOT_FILE).read_text()) if (node / BOOT_FILE).exists() else 0
-    return forks.Forked(args, forks.NODE, env, cwd, out, err, generation=boots)
-
-
-def _spawn(node: Path) -> subprocess.Popen[bytes] | forks.Forked:
-    if not forks.is_enabled():
-        return spawn(node)
-    (node / "logs").mkdir(exist_ok=True)
-    with open(node / "logs" / "stderr.log", "ab") as output:
-        args = ["idunno.node", "--quiet", "--dir", str(node)]
-        return fork_node(node, args, os.environ, "/", output.fileno(), output.fileno())
+    children = None if real_children else forks.server(forks.CHILD)
+    return forks.Forked(forks.server(forks.NODE, boots), args, env, cwd, {1: out, 2: err}, children)
 
 
 class CommandFailed(Exception):
@@ -123,10 +127,13 @@ class CommandFailed(Exception):
 
 
 class Cluster:
-    """A cluster of `idunno up` in a directory of its own. Use as a context manager."""
+    """A cluster of `idunno up` in a directory of its own. Use as a context manager.
 
-    def __init__(self, nodes: int) -> None:
-        self.nodes = nodes
+    `real_children`: its nodes start a new interpreter for each process (forked_children.py).
+    """
+
+    def __init__(self, nodes: int, *, real_children: bool = False) -> None:
+        self.nodes, self.real_children = nodes, real_children
         self.directory = Path(tempfile.mkdtemp(prefix="idunno-test-"))
         self.home = self.directory / "home"
         self.port = free_ports(nodes + 4)
@@ -215,8 +222,19 @@ class Cluster:
             change_setting(self.directory / name, setting, settings[setting])
 
     def up(self) -> Any:
-        with patch.multiple(up_and_down, WARM_NODES_MAX=WARM_NODES_MAX, spawn=_spawn):
+        with patch.multiple(up_and_down, WARM_NODES_MAX=WARM_NODES_MAX, spawn=self._spawn):
             return self.json("up", "--nodes", str(self.nodes), "--dir", str(self.directory), "--port", str(self.port))
+
+    def _spawn(self, node: Path) -> subprocess.Popen[bytes] | forks.Forked:
+        if not forks.is_enabled():
+            return spawn(node)
+        (node / "logs").mkdir(exist_ok=True)
+        return self._fork(node, ["--quiet"], os.environ, "/")
+
+    def _fork(self, node: Path, options: list[str], env: Mapping[str, str], cwd: str) -> forks.Forked:
+        args = ["idunno.node", *options, "--dir", str(node)]
+        with open(node / "logs" / "stderr.log", "ab") as log:
+            return fork_node(node, args, env, cwd, log.fileno(), log.fileno(), real_children=self.real_children)
 
     def down(self) -> Any:
         return self.json("down", "--dir", str(self.directory))
@@ -225,11 +243,10 @@ class Cluster:
         """Start the process of one node, of this release or of one that is unpacked elsewhere; its
         wall clock may be ahead."""
         program = ["-c", _NODE_AHEAD, str(ahead_s)] if ahead_s else ["-m", "idunno.node"]
+        if forks.is_enabled() and release == TOP and not ahead_s:
+            self._fork(self.directory / name, [], self.environment(), str(TOP))
+            return
         with open(self.directory / name / "logs" / "stderr.log", "ab") as output:
-            if forks.is_enabled() and release == TOP and not ahead_s:
-                node, to = self.directory / name, output.fileno()
-                fork_node(node, ["idunno.node", "--dir", str(node)], self.environment(), str(TOP), to, to)
-                return
             subprocess.Popen(
                 [sys.executable, *program, "--dir", str(self.directory / name)],
                 env={**self.environment(), "PYTHONPATH": str(release)},

@@ -14,8 +14,9 @@ import pytest
 
 from tests.cluster.harness import TOP, Cluster
 from tests.models.reader import matches, shell
+from tests.support.needs import needs
 
-pytestmark = [pytest.mark.cluster, pytest.mark.smoke]
+pytestmark = [pytest.mark.cluster, pytest.mark.smoke, needs("curl")]
 
 
 def blocks(heading):

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 import signal
 import subprocess
 import sys
@@ -15,9 +14,10 @@ import sys
 import pytest
 
 from tests.cluster.harness import TOP, free_ports
+from tests.support.needs import needs
 
 pytestmark = [pytest.mark.cluster, pytest.mark.lengthy]
-needs_wrk = pytest.mark.skipif(not shutil.which("wrk"), reason="wrk is not installed")
+needs_wrk = needs("wrk")
 TIMEOUT_S = 400
 
 

@@ -55,7 +55,7 @@ def test_outputs_are_continued_with_the_same_types_unless_they_were_wrong(tmp_pa
             assert (report.scored, report.unchanged) == (1, number), JOBS[at]
             assert content(lake.output / lake.parts()[-1]) == content(lake.output / lake.parts()[0]), JOBS[at]
 
-    with Mixed(1, old_release(tmp_path / "old", UNTYPED_KEYS_COMMIT)) as cluster:
+    with Mixed(1, old_release(UNTYPED_KEYS_COMMIT)) as cluster:
         with idunno.connect(cluster.directory) as client:
             client.add_location(f"file://{root}/", write=f"file://{root}/")
             night(client, 0)
@@ -88,7 +88,7 @@ def test_history_of_0_5_0_survives_the_upgrade_a_restore_and_compaction(tmp_path
             lake.deploy("double")
         return scored
 
-    with Mixed(1, old_release(tmp_path / "old", NO_DIGESTS_COMMIT)) as cluster:
+    with Mixed(1, old_release(NO_DIGESTS_COMMIT)) as cluster:
         with idunno.connect(cluster.directory) as client:
             client.add_location(f"file://{lake.folder}/", write=f"file://{lake.folder}/")
         assert night(1) == [1, 1]

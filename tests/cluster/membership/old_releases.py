@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import signal
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -13,9 +15,10 @@ import pytest
 import idunno
 from idunno.base.errors import IdunnoError
 from idunno.node.directory.identity import running_pid
-from tests.cluster.harness import TOP, Cluster, until
+from tests.cluster.harness import CACHE, TOP, Cluster, until
 
 PREVIOUS, PREVIOUS_COMMIT = "0.7.0", "cb1307be4f83cb6182ddbe7f10d889a2edd6cb6e"
+RELEASES = CACHE / "releases"
 
 
 def git(*words: str) -> bytes:
@@ -25,11 +28,18 @@ def git(*words: str) -> bytes:
     return done.stdout
 
 
-def old_release(directory: Path, commit: str) -> Path:
-    """The older release, unpacked."""
-    archive = git("archive", commit, "idunno")
-    directory.mkdir()
-    subprocess.run(["tar", "-x", "-C", str(directory)], input=archive, check=True)
+def old_release(commit: str) -> Path:
+    """The older release, unpacked. Tests share it, with the bytecode that its processes write."""
+    directory = RELEASES / git("rev-parse", commit).decode().strip()
+    RELEASES.mkdir(parents=True, exist_ok=True)
+    with open(RELEASES / "lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not directory.exists():
+            unfinished = tempfile.mkdtemp(dir=RELEASES)
+            subprocess.run(["tar", "-x", "-C", unfinished], input=git("archive", commit, "idunno"), check=True)
+            # Or each node of its first cluster would compile the same modules.
+            subprocess.run([sys.executable, "-c", "import idunno.node.process"], cwd=unfinished, check=True)
+            os.rename(unfinished, directory)
     return directory
 
 

@@ -103,7 +103,7 @@ def check_both_clients(cluster: Mixed, releases: list[str]) -> None:
 
 
 def test_nodes_and_clients_of_the_previous_release_run_beside_this_one(tmp_path: Path) -> None:
-    old = old_release(tmp_path / "old", PREVIOUS_COMMIT)
+    old = old_release(PREVIOUS_COMMIT)
     lake = tmp_path.resolve() / "lake"
     lake.mkdir()
     with Mixed(3, old) as cluster:
@@ -152,7 +152,7 @@ def run_on(cluster: Mixed, model: str, source: Path, output: Path | None, worker
 
 
 def test_workers_of_both_releases_share_all_four_kinds_of_task(tmp_path: Path) -> None:
-    old, lake = old_release(tmp_path / "old", PREVIOUS_COMMIT), tmp_path.resolve() / "lake"
+    old, lake = old_release(PREVIOUS_COMMIT), tmp_path.resolve() / "lake"
     lake.mkdir()
     source, outputs = lake / "rows.csv", (lake / f"out{number}" for number in itertools.count())
     source.write_text("id,x,z\n" + "".join(f"c{row},{'oops' if row == 99 else row / 7},0\n" for row in range(ROWS)))
@@ -182,7 +182,7 @@ def test_workers_of_both_releases_share_all_four_kinds_of_task(tmp_path: Path) -
 
 
 def test_a_cluster_goes_from_one_release_to_the_next_node_by_node(tmp_path: Path) -> None:
-    old = old_release(tmp_path / "old", os.environ.get("IDUNNO_OLD_COMMIT", LAST_COMMIT_BEFORE))
+    old = old_release(os.environ.get("IDUNNO_OLD_COMMIT", LAST_COMMIT_BEFORE))
     written: dict[str, bytes] = {}
     cluster = Mixed(3, old)
     lake = tmp_path.resolve() / "lake"

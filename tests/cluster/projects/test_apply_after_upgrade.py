@@ -20,7 +20,7 @@ def test_only_a_change_of_the_app_is_deployed(tmp_path):
     (app := tmp_path / "app").mkdir()
     (app / "requirements.txt").touch()
     (file := tmp_path / "cluster.toml").write_text('[models.a]\npath = "app"\n')
-    with Mixed(1, old_release(tmp_path / "old", PREVIOUS_COMMIT)) as cluster:
+    with Mixed(1, old_release(PREVIOUS_COMMIT)) as cluster:
         old, new = cluster.old_command, cluster.command
         assert apply(old, "A") == apply(new, "A") == apply(new, "B") == [1]
         assert apply(new, "A", "# 2") == apply(old, "A", "# 2") == [1, 2]

@@ -44,7 +44,7 @@ def predict(batch: list[str]):
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     """n1 is the only voter, and n2 has as many addresses as it may."""
-    cluster = Cluster(2)
+    cluster = Cluster(2, real_children=True)
     first = free_ports(HTTP_ADDRESSES_MAX)
     ports = iter(range(first, first + HTTP_ADDRESSES_MAX))
     cluster.ports, listed = {}, []

@@ -22,9 +22,10 @@ from idunno.node.admin.up_and_down import port_problem
 from idunno.node.directory.config import load_config
 from idunno.node.directory.identity import running_pid
 from tests.cluster.harness import Cluster, free_ports, until
+from tests.support.needs import needs
 
 pytestmark = pytest.mark.cluster
-needs_curl = pytest.mark.skipif(not shutil.which("curl"), reason="the manuals' lines are curl's")
+needs_curl = needs("curl")
 
 NODES = 7 if os.environ.get("IDUNNO_LONG") else 3
 PROTOCOLS = ("boat", "mlbuffet", "mlbuffet2")

@@ -61,7 +61,7 @@ def test_a_chat_model_serves_every_kind_of_request_through_another_node(tmp_path
     write_gguf(tmp_path / "tiny" / "tiny.gguf", context=65_536)
     (tmp_path / "tiny" / "requirements.txt").touch()  # the node's packages
     (tmp_path / "rows.csv").write_text("id,prompt\n" + "".join(f"{row},hi\n" for row in range(20)))
-    with Cluster(3) as cluster:
+    with Cluster(3, real_children=True) as cluster:
         options = "--option", "context=65536", "--option", "slots=2"
         cluster.command("deploy", "tiny", str(tmp_path / "tiny"), "--workers", "1", *options)
         ((worker, pid),) = engines(cluster)

@@ -43,7 +43,7 @@ def change(address: str, how: str, **parameters: str) -> int:
 
 
 def test_every_node_answers_over_http_whatever_process_dies(tmp_path: Path) -> None:
-    with Cluster(2) as cluster:
+    with Cluster(2, real_children=True) as cluster:
         cluster.command("deploy", "digits", str(DIGITS / "digits.onnx"), "--workers", "1")
         addresses = {member["name"]: member["http"] for member in cluster.json("members")}
         (holder,) = cluster.json("models")[0]["workers"]

@@ -38,7 +38,7 @@ TRAINS = """
 @pytest.fixture(scope="module")
 def cluster():
     """n3 has no sandbox, and the others allow a process little."""
-    cluster = Cluster(3)
+    cluster = Cluster(3, real_children=True)
     cluster.configure(sandbox_disk="20 MB")
     cluster.configure("n3", sandbox=False)
     with cluster:

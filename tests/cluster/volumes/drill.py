@@ -69,7 +69,7 @@ class Drill:
 
     def __init__(self, folder: Path, image: str = "") -> None:
         self.folder, self.project, self.image = folder, folder / "project", image
-        self.cluster = Cluster(4)
+        self.cluster = Cluster(4, real_children=True)
         self.addresses = {name: f"127.0.0.1:{free_ports(1)}" for name in self.cluster.names()}
         self.acknowledged: dict[str, dict] = {}
         self.given_up: set[str] = set()  # by the restore

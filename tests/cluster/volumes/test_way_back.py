@@ -64,7 +64,7 @@ def test_a_volume_of_an_older_release_keeps_its_files_and_copies(tmp_path):
     def before_rollout():
         return [one["number"] for one in cluster.json("volume", "show", "m")["copies"] if one["precedes_rollout"]]
 
-    with Mixed(3, old_release(tmp_path / "old", NO_RESTORES_COMMIT)) as cluster:
+    with Mixed(3, old_release(NO_RESTORES_COMMIT)) as cluster:
         cluster.old_command("config", "m", "--volume", "app.db")
         for version in (1, 2):
             (project / "model.py").write_text(f"{MODEL}# {version}")

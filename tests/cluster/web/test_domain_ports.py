@@ -29,7 +29,7 @@ def app(environ, start):
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with Cluster(2) as cluster, resolving_to_loopback():
+    with Cluster(2, real_children=True) as cluster, resolving_to_loopback():
         app, cluster.files = tmp_path_factory.mktemp("app"), tmp_path_factory.mktemp("files")
         cluster.https = free_ports(2)
         cluster.http = cluster.https + 1

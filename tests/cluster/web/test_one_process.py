@@ -156,7 +156,7 @@ def test_it_starts_elsewhere_when_its_node_dies_and_stays_there(cluster, client,
 
 def test_apps_of_an_earlier_release_keep_their_replicas(project, tmp_path):
     (project / "Procfile").unlink()
-    with Mixed(2, old_release(tmp_path / "old", ALWAYS_REPLICAS_COMMIT)) as cluster:
+    with Mixed(2, old_release(ALWAYS_REPLICAS_COMMIT)) as cluster:
         cluster.old_command("deploy", "stored", str(project))
         cluster.restart("n1", TOP)
         with idunno.connect(cluster.directory) as client:

@@ -30,7 +30,7 @@ class ProxiedCluster(harness.Cluster):
     """Only its nodes have credentials."""
 
     def __init__(self, nodes, server, folder):
-        super().__init__(nodes)
+        super().__init__(nodes, real_children=True)  # `freeze` looks for them
         self.server, self.folder = server, folder
         self.proxy = Proxy(server.port, [*self.names(), "client"])
         self._frozen = []

@@ -41,7 +41,7 @@ from tests.integration.gateway.nodes import Nodes
 from tests.support.worker import until
 from tests.unit.gateway.fake_replicas import Request, has_replica, invite, world
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("forked_runners")]
 every_way = pytest.mark.parametrize("way", ["local", "link", "relay"])
 WAIT = b'{"wait":1}'
 

@@ -30,7 +30,7 @@ from idunno.worker.hosting.runner import ProcessRole
 from tests.support.samples.onnx_graphs import encoder
 from tests.support.worker import EXAMPLES, add_one, endless, npy, output_under_way, png, save_model, until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("forked_runners")]
 
 LIMIT_S = 20.0
 

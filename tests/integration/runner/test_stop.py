@@ -18,7 +18,7 @@ from idunno.worker.hosting.channels import ProcessChannels
 from idunno.worker.hosting.runner import ProcessRole
 from tests.support.worker import until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("forked_runners")]
 
 COMMON = """import asyncio, atexit, os, queue, signal, sys, threading, time
 import idunno.runner.stop.ending

@@ -11,6 +11,7 @@ import onnx.parser
 import pytest
 
 from idunno.features.gpus.service.checks import TINY_MODEL
+from tests.support.needs import NO_COMPILER
 
 MESA = Path(__file__).parents[3] / ".venv-vulkan"
 TINY = str(TINY_MODEL / "model.onnx")
@@ -28,7 +29,7 @@ def software_device() -> dict[str, str]:
 def nvidia_stub(folder: Path, on_init: str = "", cu_init: int | str = 0) -> dict[str, str]:
     """Likewise. Plain files in `folder` stand in for the device files."""
     if shutil.which("cc") is None:
-        pytest.skip("there is no C compiler")
+        pytest.skip(NO_COMPILER)
     (libraries := folder / "lib").mkdir()
     source, nvml = Path(__file__).with_name("nvidia_stub.c"), libraries / "libnvidia-ml.so.1"
     subprocess.run(

@@ -1,15 +1,14 @@
 """Pebble, Let's Encrypt's CA for tests, and its name server. Debian's `pebble` has both."""
 
 import json
-import shutil
 import subprocess
 import time
 from contextlib import contextmanager
 from pathlib import Path
 
-import pytest
+from tests.support.needs import needs
 
-needs_pebble = pytest.mark.skipif(not shutil.which("pebble"), reason="needs Debian's pebble")
+needs_pebble = needs("pebble")
 
 
 @contextmanager
