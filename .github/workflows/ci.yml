@@ -17,7 +17,7 @@ concurrency:
 jobs:
   tests:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 30
     strategy:
       fail-fast: false
       matrix:
@@ -25,18 +25,12 @@ jobs:
     steps:
       - uses: actions/checkout@v6
         with:
-          fetch-depth: 0 # the tests of upgrades take earlier releases from the history
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
-          cache: pip
-          cache-dependency-path: constraints.txt
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
       - run: python -m venv .venv # or the scripts would take the machine's newest Python
-      - run: .ci/run
+      - run: scripts/test # .ci/run needs root, and namespaces that a runner restricts
 
   wheel:
     strategy:

@@ -5,7 +5,7 @@
 Each subfolder of FOLDER is a project. It is read as it is, and again with its .env.example as .env
 if it has only that. For each service that `up` starts, it compares the image, build, arguments,
 entry point, command, variables, working directory, stop signal, ports and volume targets.
-It needs `docker-compose`, which scripts/container-tools installs, and no engine.
+It needs `docker-compose`, which scripts/tools/containers installs, and no engine.
 """
 
 from __future__ import annotations

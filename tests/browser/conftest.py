@@ -3,12 +3,13 @@ from __future__ import annotations
 import pytest
 
 from tests.browser.chromium import PROGRAM, Chromium, Page
+from tests.support.needs import not_installed
 
 
 @pytest.fixture(scope="session")
 def browser(tmp_path_factory):
     if PROGRAM is None:
-        pytest.skip("there is no Chromium on PATH")
+        pytest.skip(not_installed("Chromium", "chromium"))
     with Chromium(tmp_path_factory.mktemp("chromium")) as browser:
         yield browser
 

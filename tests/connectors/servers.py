@@ -21,7 +21,7 @@ FOLDERS = [str(TOP / ".venv-servers" / "bin"), *sorted(glob.glob("/usr/lib/postg
 def program(name):
     found = shutil.which(name, path=os.pathsep.join([os.environ["PATH"], *FOLDERS]))
     if found is None:
-        pytest.skip(f"{name} is not installed: see CONTRIBUTING.md")
+        pytest.skip(f"{name} is not installed: see scripts/tools/")
     return found
 
 

@@ -30,7 +30,7 @@ def docker(*words: str | Path) -> str:
 @contextmanager
 def running_docker(store: str) -> Iterator[None]:
     """In the block, `docker` and `idunno deploy` use this engine."""
-    subprocess.run([Path(__file__).parents[2] / "scripts/docker-tools", TOOLS], check=True, timeout=COMMAND_S)
+    subprocess.run([Path(__file__).parents[2] / "scripts/tools/docker", TOOLS], check=True, timeout=COMMAND_S)
     with tempfile.TemporaryDirectory(prefix="idunno-docker-") as name:
         folder = write_files(Path(name), _settings(Path(name), store))
         variables = {

@@ -20,8 +20,9 @@ from hatchling import build as backend
 from idunno.features.doctor.core.findings import TreeKernel
 from idunno.node.directory import examination
 from idunno.runtimes.trees import build, library
+from tests.support.needs import needs_compiler
 
-pytestmark = pytest.mark.skipif(not shutil.which("cc"), reason="there is no C compiler")
+pytestmark = needs_compiler
 
 TOP = Path(__file__).parents[2]
 TREES = "idunno/runtimes/trees"

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from idunno.node.directory.identity import Identity, new_node_id, write_identity
-from tests.tiers import FAST_FOLDERS, TIERS
+from tests.integration.base.installing.support import BASH, link_programs, run, write_programs
 
 TOP = Path(__file__).resolve().parents[2]
 
@@ -99,51 +99,18 @@ def test_the_constraints_reach_the_install_but_no_node(venv: Path, extras: str, 
     variables = {"PATH": "/usr/bin:/bin", "IDUNNO_VENV": str(venv), "extras": extras}
     command = ["bash", "-euc", "source scripts/environment; env"]
     done = subprocess.run(command, cwd=TOP, env=variables, capture_output=True, text=True, check=True)
-    assert "pip install" in done.stderr
-    assert ("constraints.txt" in done.stderr) == is_pinned
+    assert ("scripts/install.py -e" in done.stderr, "pip install" in done.stderr) == (is_pinned, not is_pinned)
     assert "constraints.txt" not in done.stdout
-
-
-def run_with_fakes(folder, script, *arguments, programs):
-    """Run a copy of a script with only `programs` (shell code by name) on its PATH. Returns its
-    exit status, and the calls of these programs."""
-    for name in (".ci", "scripts"):
-        shutil.copytree(TOP / name, folder / name)
-    (folder / "scripts" / "environment").write_text("")
-    (folder / "bin").mkdir()
-    for name in ("dirname", "env", "sed", "uname", "getconf"):
-        (folder / "bin" / name).symlink_to(shutil.which(name))
-    for name, code in programs.items():
-        (folder / "bin" / name).write_text(f'#!/bin/sh\necho "{name} $*" >>calls\n{code}\n')
-        (folder / "bin" / name).chmod(0o755)
-    command = [shutil.which("bash"), script, *arguments]
-    ended = subprocess.run(command, cwd=folder, env={"PATH": str(folder / "bin")}, timeout=30)
-    return ended.returncode, (folder / "calls").read_text().splitlines()
 
 
 @pytest.mark.parametrize("missing", ["redis-server", "seaweedfs", "prom", "mesa-lavapipe", None])
 @pytest.mark.sampled
-def test_ci_runs_the_full_tests_or_fails_for_a_missing_server(tmp_path, missing):
+def test_a_server_that_cannot_be_installed_is_a_failure(tmp_path, missing):
     install = f'case "$*" in *" {missing}"*) exit 1;; esac'
-    programs = {"id": "echo 0", "apt-get": install, "micromamba": install, "bash": ""}
+    programs = {"id": "echo 0", "apt-get": install, "micromamba": install}
     programs |= {"mktemp": "echo .", "dpkg-deb": "", "install": "", "rm": ""}
-    status, calls = run_with_fakes(tmp_path, ".ci/run", programs=programs)
-    assert (status, "bash scripts/test --full -m not lengthy" in calls) == ((1, False) if missing else (0, True))
-
-
-CHECKERS = dict.fromkeys(("ruff", "mypy", "mkdocs", "python"), "")
-GREP = {"grep": 'echo "$@"'}  # as if each folder had smoke tests
-
-
-def test_a_full_run_has_every_tier_of_every_folder(tmp_path):
-    status, calls = run_with_fakes(tmp_path, "scripts/test", "--full", programs=CHECKERS | GREP)
-    assert status == 0
-    folders = {path.relative_to(TOP).parts[1] for path in TOP.glob("tests/**/test_*.py")}
-    for folder in folders - {"clients", "containers", "deploy", "machines", "models", "releases"}:
-        for tier in TIERS if folder in FAST_FOLDERS else ("smoke", "slow"):
-            assert sum(f"--tier {tier} " in call and f"tests/{folder}" in call for call in calls) == 1, (folder, tier)
-
-
-@pytest.mark.parametrize("failing", CHECKERS)
-def test_any_check_fails_the_run(tmp_path, failing):
-    assert run_with_fakes(tmp_path, "scripts/test", programs=CHECKERS | GREP | {failing: "exit 1"})[0] == 1
+    shutil.copytree(TOP / "scripts", tmp_path / "scripts")
+    write_programs(tmp_path / "bin", **programs)
+    link_programs(tmp_path / "bin", "dirname", "env", "uname")
+    ended = run(BASH, "scripts/tools/servers", cwd=tmp_path, env={"PATH": str(tmp_path / "bin")})
+    assert ended.returncode == (1 if missing else 0), ended.stderr

@@ -250,6 +250,7 @@ def test_secrets_stay_in_the_environment_of_the_nodes(cluster, admin):
     assert "client" not in {request.sender for request in cluster.proxy.requests}
 
 
+@pytest.mark.lengthy
 @pytest.mark.skipif(not os.environ.get("IDUNNO_LONG"), reason="only with IDUNNO_LONG=1")
 @pytest.mark.parametrize("kind", ["s3", "folder"])
 def test_run_survives_three_of_seven_nodes(s3_server, tmp_path, kind):

@@ -161,6 +161,7 @@ async def test_a_location_is_refused_for_each_operation_that_fails(aws, refuse, 
 
 
 @pytest.mark.parametrize("missing", [None, *sorted(RIGHTS)])
+@pytest.mark.stores
 async def test_a_location_needs_exactly_four_rights(s3, real, tmp_path, monkeypatch, missing):
     for name, value in real.user(*RIGHTS - {missing}).items():
         monkeypatch.setenv(name, value)
@@ -173,6 +174,7 @@ async def test_a_location_needs_exactly_four_rights(s3, real, tmp_path, monkeypa
                 await nodes.add(s3.url, s3.url)
 
 
+@pytest.mark.stores
 async def test_odd_objects_on_a_real_server(s3, real, tmp_path):
     real.client.put_object(Bucket=seaweed.BUCKET, Key=f"{s3.prefix}/a b+ä.csv", Body=TABLE, ContentDisposition="März")
     real.client.put_object(Bucket=seaweed.BUCKET, Key=f"{s3.prefix}/.old/tab\t.log", Body=b"x")

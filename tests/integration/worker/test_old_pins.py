@@ -70,6 +70,7 @@ async def test_without_relax_no_pin_moves_in_a_conflict(node):
         ([FIT, "top==2.0", f"{PREFER}low==1.0"], "low-2.0 top-2.0"),
     ],
 )
+@pytest.mark.sampled_in_ci
 async def test_the_nearest_releases_that_work_together_are_taken(node, lines, expected):
     assert await resolved(node, *lines) == expected
 

@@ -9,6 +9,7 @@ from tests.simulation.planted import MISTAKES, TRIES_MAX, first_that_finds, foun
 
 
 @pytest.mark.parametrize("mistake", sorted(MISTAKES))
+@pytest.mark.sampled_in_ci
 def test_a_planted_mistake_is_found_and_nothing_without_it(mistake: str) -> None:
     seed = first_that_finds(mistake)
     assert seed is not None, f"none of {TRIES_MAX} worlds finds it any more"

@@ -73,6 +73,7 @@ def failures(machine):
 
 @pytest.mark.parametrize("seed", seeds(1))
 @pytest.mark.parametrize(("workers", "held", "away_s"), [(0, True, 0), (2, True, 0), (2, True, 20), (1, False, 0)])
+@pytest.mark.sampled_in_ci
 def test_a_restarted_node_knows_what_it_cannot_load_until_it_can(monkeypatch, seed, workers, held, away_s):
     site = Site(monkeypatch, seed)
 
@@ -111,6 +112,7 @@ def test_a_sound_rolling_restart_records_no_failure(monkeypatch, seed, nodes, wo
 
 @pytest.mark.parametrize("seed", seeds(1))
 @pytest.mark.parametrize("cure", ["new leader", "leader without retries", "restart"])
+@pytest.mark.sampled_in_ci
 def test_a_version_that_has_failed_everywhere_serves_again(monkeypatch, seed, cure):
     site = Site(monkeypatch, seed)
     if cure == "leader without retries":

@@ -38,7 +38,7 @@ def test_a_put_that_a_retry_does_again_is_seen(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(Namespace, "_version_of_put", forgets)
 
     def worlds() -> None:  # it is seen in 6 of 36
-        for seed in range(1, 49):
+        for seed in range(17, 65):  # the first that shows it today, since each world takes two seconds
             consistent(seed, 3, operations=300, storm_s=8.0, kinds=["kill", "reset", "freeze"])
 
     with pytest.raises(AssertionError, match=r"made 2 versions|not linearizable"):

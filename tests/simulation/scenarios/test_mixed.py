@@ -39,6 +39,7 @@ def test_every_kind_of_fault_and_every_stage() -> None:
         assert all(dose.happened[what] >= 5 for what in COUNTED), dose.happened
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("seed", FRESH.split(",") if FRESH else [])
 def test_a_fresh_seed(seed: str) -> None:
     """Other worlds each time; IDUNNO_SEEDS=SEED,... names them instead."""

@@ -71,7 +71,14 @@ def _log(path: Path = LOG) -> list[bytes]:
 
 @pytest.mark.parametrize(
     ("path", "digests", "version"),
-    [(LOG, DIGESTS, 4), (LOG_6, DIGESTS_6, 6), (LOG_7, DIGESTS_7, 7), (LOG_8, DIGESTS_8, 8), (LOG_9, DIGESTS_9, 9), (LOG_10, DIGESTS_10, 10)],
+    [
+        (LOG, DIGESTS, 4),
+        (LOG_6, DIGESTS_6, 6),
+        (LOG_7, DIGESTS_7, 7),
+        (LOG_8, DIGESTS_8, 8),
+        (LOG_9, DIGESTS_9, 9),
+        (LOG_10, DIGESTS_10, 10),
+    ],
     ids=["4", "6", "7", "8", "9", "10"],
 )
 def test_a_log_makes_the_machine_that_its_own_release_made(path, digests, version) -> None:

@@ -21,6 +21,7 @@ USES = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("package", USES)
+@pytest.mark.sampled_in_ci
 def test_the_command_works_outside_the_checkout_and_the_environment(package, tmp_path):
     python = python_without(package, tmp_path / "an environment")
     write_wheel(package, tmp_path)

@@ -1,7 +1,6 @@
 # `idunno service`: units in a folder of the test's own, which no systemd reads.
 import configparser
 import shlex
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -9,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from idunno.node.admin.init_and_join import init
+from tests.support.needs import needs
 
 
 @pytest.fixture
@@ -41,7 +41,7 @@ def test_a_unit_starts_the_node_at_boot_as_its_owner_and_after_its_death(idunno,
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd is not installed")
+@needs("systemd-analyze", "systemd")
 def test_systemd_finds_no_fault_in_the_unit(idunno, node):
     (unit,) = install(idunno, node, "--system").json["units"]
     done = subprocess.run(["systemd-analyze", "verify", unit["file"]], capture_output=True, text=True, check=False)

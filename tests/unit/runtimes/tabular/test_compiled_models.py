@@ -176,6 +176,7 @@ ENCODERS = [
 @pytest.mark.parametrize("case", range(len(ENCODERS)))
 @pytest.mark.smoke
 @pytest.mark.sampled
+@pytest.mark.sampled_in_ci
 def test_a_pipeline_equals_its_library(deploy, case, last):
     table, values = training("three", missing=True)
     table["d"] = table["d"].fillna(0)
@@ -207,6 +208,7 @@ def test_a_pipeline_equals_its_library(deploy, case, last):
     ],
 )
 @pytest.mark.slow
+@pytest.mark.sampled_in_ci
 def test_trees_under_a_calibrator(deploy, name, target, method, place):
     from sklearn.calibration import CalibratedClassifierCV
     from sklearn.frozen import FrozenEstimator

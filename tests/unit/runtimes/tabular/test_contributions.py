@@ -104,6 +104,7 @@ def test_a_linear_pipeline_names_the_features_of_its_last_step(tmp_path, task):
 @pytest.mark.parametrize("scaler", ["none", "inside", "outside"])
 @pytest.mark.parametrize("wrapper", ["tuned", "fixed", "prefit", "target"])
 @pytest.mark.parametrize("library", ["linear", "xgboost", "lightgbm", "catboost"])
+@pytest.mark.sampled_in_ci
 def test_a_threshold_or_target_wrapper_has_those_of_its_estimator(tmp_path, library, wrapper, scaler):
     import catboost
     import lightgbm

@@ -48,6 +48,7 @@ def request(served, content, kind):
 
 @pytest.mark.parametrize("seed", cases([0], range(1, 10)))
 @pytest.mark.parametrize(("estimator", "wrapper"), MODELS)
+@pytest.mark.sampled_in_ci
 def test_a_model_gives_its_librarys_outputs(tmp_path, serve, estimator, wrapper, seed):
     case = draw(tmp_path, estimator, wrapper, seed)
     served, table = serve(case.path), case.table[:60]

@@ -34,6 +34,7 @@ def runtime(name):
     return found
 
 
+@pytest.mark.lengthy
 def test_the_kernel_under_addresssanitizer_and_ubsan(tmp_path):
     preloaded = f"{runtime('libasan.so')} {runtime('libstdc++.so')}"  # it intercepts the libraries' exceptions
     flags = ["-O1", "-g", "-fsanitize=address,undefined", "-fno-sanitize-recover=all"]

@@ -1,0 +1,1 @@
+"""The program behind `scripts/test`. suites.py is the table of what it can run."""
