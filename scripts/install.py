@@ -43,22 +43,35 @@ IRRELEVANT: Final = {
     "disable-pip-version-check",
     "no-input",
     "progress-bar",
+    "quiet",
     "require-virtualenv",
     "root-user-action",
+    "verbose",
 }
 """These settings change neither what is installed nor where it comes from."""
 
 
+class Untranslatable(Exception):
+    """The reason why uv cannot be given pip's configuration."""
+
+
 def pip_settings() -> dict[str, str]:
-    """The settings of `pip install`, from all of pip's files and variables."""
-    listed = subprocess.run([*PIP, "config", "list"], stdout=subprocess.PIPE, text=True, check=True).stdout
-    settings = {}
-    for section in SECTIONS:
-        for line in listed.splitlines():
-            if line.startswith(f"{section}."):
-                name, _, value = line.removeprefix(f"{section}.").partition("=")
-                settings[name] = ast.literal_eval(value)
-    return {name: value for name, value in settings.items() if value and name not in IRRELEVANT}
+    """The settings of `pip install`, from its files and variables. Raises Untranslatable."""
+    audible = {**os.environ, "PIP_QUIET": "0"}  # or it lists nothing
+    listed = subprocess.run([*PIP, "config", "list"], env=audible, stdout=subprocess.PIPE, text=True, check=True)
+    values: dict[str, str] = {}
+    for line in listed.stdout.splitlines():
+        key, _, value = line.partition("=")
+        if key.partition(".")[0] in SECTIONS and values.setdefault(key, value) != value:
+            raise Untranslatable(f"two files set {key}")  # newer releases do not list them by precedence
+    settings = {
+        key.partition(".")[2]: ast.literal_eval(values[key])
+        for key in sorted(values, key=lambda key: SECTIONS.index(key.partition(".")[0]))
+    }
+    settings = {name: value for name, value in settings.items() if value and name not in IRRELEVANT}
+    if unknown := sorted(settings.keys() - UV_VARIABLES.keys()):
+        raise Untranslatable(f"uv would not obey its {', '.join(unknown)}")
+    return settings
 
 
 def uv_environment(settings: Mapping[str, str], environment: Mapping[str, str]) -> dict[str, str]:
@@ -90,13 +103,12 @@ def uv_install(arguments: Sequence[str], settings: Mapping[str, str]) -> bool:
 
 
 def install(arguments: Sequence[str]) -> bool:
-    settings = pip_settings()
-    if unknown := sorted(settings.keys() - UV_VARIABLES.keys()):
-        print(f"pip installs the packages, because uv would not obey its {', '.join(unknown)}", flush=True)
-    elif uv_install(arguments, settings):
-        return True
-    else:
-        print("uv has failed, so pip installs the packages", flush=True)
+    try:
+        if uv_install(arguments, pip_settings()):
+            return True
+        print("pip installs the packages, because uv has failed", flush=True)
+    except Untranslatable as reason:
+        print(f"pip installs the packages, because {reason}", flush=True)
     return pip_install(arguments)
 
 

@@ -18,7 +18,7 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 from idunno.ipc.spawn import HASH_SEED, VARIABLES
@@ -48,6 +48,15 @@ def server(kind: str, _generation: int = 0) -> socket.socket:
     return ours
 
 
+@contextlib.contextmanager
+def _reporting_dead_server() -> Iterator[None]:
+    try:
+        yield
+    except (ConnectionError, ValueError) as error:
+        server.cache_clear()  # the next test starts another one
+        raise AssertionError("the fork server has exited: see the captured stderr") from error
+
+
 class Forked:
     """`python -m ARGS`, with the part of subprocess.Popen's interface that the tests use.
 
@@ -69,8 +78,8 @@ class Forked:
         self.reports, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         """It gets the pid, and then the exit status."""
         request = json.dumps([args, dict(env), cwd, list(descriptors)]).encode()
-        with theirs:
-            sent = [theirs.fileno(), *descriptors.values(), *([children.fileno()] if children else [])]
+        sent = [theirs.fileno(), *descriptors.values(), *([children.fileno()] if children else [])]
+        with theirs, _reporting_dead_server():
             socket.send_fds(requests, [request], sent)
 
     def __del__(self) -> None:
@@ -79,9 +88,8 @@ class Forked:
     @functools.cached_property
     def pid(self) -> int:
         """Waits for the server's imports."""
-        report = self.reports.recv(100)
-        assert report, "the fork server has exited: see the captured stderr"
-        return int(report)
+        with _reporting_dead_server():
+            return int(self.reports.recv(100))
 
     def wait(self, timeout: float | None = None) -> int:
         if self.pid and self.returncode is None:

@@ -117,7 +117,9 @@ def fork_node(
     """Each boot of a node comes from another server, so that it draws new random values."""
     boots = int((node / BOOT_FILE).read_text()) if (node / BOOT_FILE).exists() else 0
     children = None if real_children else forks.server(forks.CHILD)
-    return forks.Forked(forks.server(forks.NODE, boots), args, env, cwd, {1: out, 2: err}, children)
+    process = forks.Forked(forks.server(forks.NODE, boots), args, env, cwd, {1: out, 2: err}, children)
+    assert process.pid
+    return process
 
 
 class CommandFailed(Exception):

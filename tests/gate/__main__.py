@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import subprocess
 import sys
 import time
@@ -29,6 +30,8 @@ def run_suite(suite: Suite, arguments: Sequence[str], progress: Progress, *, all
         result = run.result()
         if result.outcome == NO_TESTS and not arguments:
             result.outcome, result.note = FAILED, "it has no tests"
+        if result.outcome == PASSED and result.skipped and not (result.tests or arguments):
+            result.outcome, result.note = CANNOT_RUN, "all its tests were skipped"
         if result.outcome == PASSED and result.skipped and not allows_skips:
             result.outcome, result.note = FAILED, "no test may be skipped here"
         progress.add(run.step.name, result)
@@ -43,6 +46,10 @@ def run_suite(suite: Suite, arguments: Sequence[str], progress: Progress, *, all
         for run in runs:
             if run.step.in_background:
                 finish(run)
+    except SystemExit:  # unlike Ctrl-C, this has not reached the steps
+        for run in runs:
+            run.interrupt()
+        raise
     finally:
         for run in runs:
             run.stop()
@@ -52,10 +59,9 @@ def run_option(option: Option, arguments: Sequence[str]) -> bool:
     """Returns whether all of it has passed."""
     began_s = time.monotonic()
     RESULTS.mkdir(parents=True, exist_ok=True)
-    key = fingerprint(Path.cwd(), arguments) if option.resumes else None
-    if option.resumes and key is None:
+    progress = Progress(RESULTS, lambda: fingerprint(Path.cwd(), arguments) if option.resumes else None)
+    if option.resumes and not progress.is_stored:
         print("== this is no Git checkout, so a stopped run cannot go on later", flush=True)
-    progress = Progress(None if key is None else RESULTS / f"{key}.json")
     for suite in option.suites:
         run_suite(suite, arguments, progress, allows_skips=option.allows_skips)
     steps = [step for suite in option.suites for step in suite.steps]
@@ -89,6 +95,7 @@ def main(words: Sequence[str]) -> int:
 
 
 if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     try:
         sys.exit(main(sys.argv[1:]))
     except KeyboardInterrupt:

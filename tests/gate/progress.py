@@ -6,14 +6,14 @@ import hashlib
 import json
 import os
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from pathlib import Path
 
 from tests.gate.steps import FAILED, PASSED, Result
 
-SELECTING_VARIABLES = ("IDUNNO_LONG", "IDUNNO_PROGRAMS", "IDUNNO_TEST_S3", "IDUNNO_VENV", "PYTEST_ADDOPTS")
-"""They change which tests a step runs, or on what."""
+SELECTING_VARIABLES = ("IDUNNO_", "PYTEST_ADDOPTS")
+"""The prefixes of those that change which tests a step runs, or on what."""
 
 
 def fingerprint(top: Path, arguments: Sequence[str]) -> str | None:
@@ -30,16 +30,20 @@ def fingerprint(top: Path, arguments: Sequence[str]) -> str | None:
     for name in untracked:
         if (path := top / os.fsdecode(name)).is_file():
             digest.update(name + b"\0" + path.read_bytes())
-    digest.update(repr([*arguments, *map(os.environ.get, SELECTING_VARIABLES)]).encode())
+    variables = sorted(pair for pair in os.environ.items() if pair[0].startswith(SELECTING_VARIABLES))
+    digest.update(repr([*arguments, *variables]).encode())
     return digest.hexdigest()[:16]
 
 
 class Progress:
-    """The results of steps, by name. `path`: where they are stored; None: nowhere."""
+    """The results of steps, by name. They are stored in `folder` under the fingerprint, if there
+    is one."""
 
-    def __init__(self, path: Path | None) -> None:
-        self._path = path
-        stored = json.loads(path.read_text()) if path and path.exists() else {}
+    def __init__(self, folder: Path, fingerprint: Callable[[], str | None]) -> None:
+        self._fingerprint, self._key = fingerprint, fingerprint()
+        self.is_stored = self._key is not None
+        self._path = path = folder / f"{self._key}.json"
+        stored = json.loads(path.read_text()) if self.is_stored and path.exists() else {}
         self._earlier = {name: Result(**fields) for name, fields in stored.items()}
         self.results: dict[str, Result] = {}
         """Of this run, with those that it has taken over."""
@@ -52,11 +56,13 @@ class Progress:
         return name in self.results
 
     def add(self, name: str, result: Result) -> None:
+        if self._fingerprint() != self._key:
+            raise SystemExit("error: the checkout has changed during the run, so its results are of no one version")
         earlier = self._earlier.get(name)
         if result.outcome == PASSED and earlier is not None and earlier.outcome == FAILED:
             result.note = "it has failed before on the same code"  # a second try must not hide a race
         self.results[name] = result
-        if self._path is not None:
+        if self.is_stored:
             stored = {name: asdict(one) for name, one in (self._earlier | self.results).items()}
             unfinished = self._path.with_suffix(".new")
             unfinished.write_text(json.dumps(stored, indent=1))

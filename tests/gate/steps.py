@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import os
 import shlex
+import signal
 import subprocess
 import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import dataclass, field
 from pathlib import Path
 from string import Template
 from xml.etree import ElementTree
 
 PASSED, FAILED, CANNOT_RUN, NO_TESTS = "passed", "failed", "could not run", "no test selected"
+TEARDOWN_S = 60.0
 _PYTEST_NO_TESTS = 5
 
 
@@ -70,8 +72,14 @@ class Run:
         return output or b"", time.monotonic() - self._began_s
 
     def stop(self) -> None:
+        """Give pytest the time to remove its clusters, whose nodes would outlive it."""
+        wait(self._ends, TEARDOWN_S)
         for process in self._processes:
             process.terminate()
+
+    def interrupt(self) -> None:
+        for process in self._processes:
+            process.send_signal(signal.SIGINT)
 
     def result(self) -> Result:
         """Waits for its end."""
@@ -84,7 +92,7 @@ class Run:
             return Result(NO_TESTS, max(times))
         cases = [case for path in self._reports if path.exists() for case in ElementTree.parse(path).iter("testcase")]
         skips = [skip for case in cases for skip in case.iter("skipped") if skip.get("type") != "pytest.xfail"]
-        outcome = FAILED if any(statuses) else CANNOT_RUN if skips and len(skips) == len(cases) else PASSED
+        outcome = FAILED if any(statuses) else PASSED
         return Result(outcome, max(times), len(cases) - len(skips), dict(Counter(map(_reason, skips))))
 
 

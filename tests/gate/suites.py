@@ -82,12 +82,15 @@ FULL = Suite(
     )
 )
 FULL_WITH_SERVERS = replace(FULL, tools="scripts/tools/servers")
+_IN_CONTAINERS = "python -m pytest --timeout 1800 tests/containers"  # a test may build the base images
 CONTAINERS = Suite(
-    (Step("containers", "python -m pytest --timeout 1800 tests/containers"),),
+    (Step("containers", _IN_CONTAINERS),),
     "scripts/tools/containers",
     {"PATH": "$PWD/.venv-containers/bin:$PATH"},
 )
-CORE_OF_CONTAINERS = replace(CONTAINERS, steps=(Step("containers", f"{PYTEST} {BY_FILE} 2 -m core tests/containers"),))
+CORE_OF_CONTAINERS = replace(
+    CONTAINERS, steps=(Step("containers", f"{_IN_CONTAINERS} {BY_FILE} 3 -m core"),)
+)
 RELEASES = Suite((Step("releases of libraries", "python -m pytest tests/releases"),))
 SKLEARN = Suite(
     (Step("scikit-learn", "python -m tests.unit.runtimes.in_place.sklearn_suite"),),
@@ -117,7 +120,7 @@ CLIENTS = Suite(
 STORES = tuple(
     Suite(
         (Step(f"S3 on {store}", "python -m pytest tests/connectors/s3"),),
-        f"scripts/tools/{store}",
+        f"scripts/tools/{store}" if store in ("minio", "ceph") else "",
         {"PATH": "$PATH:$PWD/.venv-stores/bin", "IDUNNO_TEST_S3": store},
     )
     for store in (os.environ.get("IDUNNO_TEST_S3") or "minio ceph").split()

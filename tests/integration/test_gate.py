@@ -98,6 +98,8 @@ def test_it_goes_on_where_it_has_stopped_only_on_the_same_code(gate, tmp_path):
     for change in (lambda: (tmp_path / "new").write_text("1"), commit, lambda: (tmp_path / "new").write_text("2")):
         change()
         assert run() == (True, ["first", "second"])
+    with pytest.raises(SystemExit):
+        gate(Suite((shell("edits", "echo 3 >new"),)), resumes=True)
 
 
 @pytest.mark.slow

@@ -39,6 +39,7 @@ def install(tmp_path, monkeypatch):
 
 def test_uv_gets_the_indexes_and_certificates_of_pip_and_no_others(install, monkeypatch):
     monkeypatch.setenv("PIP_CERT", "/of/variable.pem")
+    monkeypatch.setenv("PIP_QUIET", "1")
     monkeypatch.setenv("UV_INDEX_URL", "https://of-uv.example")
     [(installer, command, variables)] = install(
         "[global]\nindex-url = https://overridden.example\ncert = /of/file.pem\nconstraint = /own.txt\n"
@@ -56,6 +57,12 @@ def test_uv_gets_the_indexes_and_certificates_of_pip_and_no_others(install, monk
 @pytest.mark.parametrize("setting", ["no-index = true", "proxy = http://proxy.example", "only-binary = :all:"])
 def test_pip_installs_if_uv_would_ignore_a_setting(install, setting):
     assert [installer for installer, *_ in install(f"[global]\n{setting}\n")] == ["pip"]
+
+
+def test_pip_installs_if_it_lists_two_values_for_a_setting(install, monkeypatch):
+    listed = "global.cert='/of/user.pem'\nglobal.cert='/of/system.pem'\n"
+    monkeypatch.setattr(subprocess, "run", lambda words, **_: subprocess.CompletedProcess(words, 0, listed))
+    assert [installer for installer, *_ in install("")] == ["pip"]
 
 
 def test_pip_installs_if_uv_fails(install):

@@ -24,6 +24,8 @@ class AskInvitation(msgspec.Struct, frozen=True):
 
 INVITE: Final = Method("gateway.invite", AskInvitation, Invitation, Role.NODE, provisional=True)
 INVITE_S: Final = 3.0
+START_S: Final = 2.0
+"""The part of INVITE_S that may go to the start of the first gateway."""
 EXPECTED_S: Final = 30.0
 """How long after an invitation the gateway gets connections: two steps of `doctor`, and a margin.
 At other times, strangers cannot take its descriptors."""
@@ -62,6 +64,8 @@ class GatewayInvitations:
         if call.peer.node is None:
             raise PermissionDenied("only the gateways of nodes are invited")
         name = self._node.machine.roster.name(call.peer.node)
+        if self._gateway.starts_ahead:  # it may still wait for an idle core, and a WebSocket needs the link
+            await self._gateway.start_now(START_S)
         return await self._invite(name, at_node_port=self._shares_port and call.request.can_use_node_port)
 
     async def _invite(self, name: str, *, at_node_port: bool) -> Invitation:

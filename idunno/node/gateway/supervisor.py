@@ -381,7 +381,8 @@ class GatewaySupervisor:
 
     async def _start_when_idle(self) -> None:
         await self._wait_for_idle(self._start_requested)
-        self._start_requested.set()
+        if not self._stopping.is_set():
+            self._start_requested.set()
 
     async def _keep_running(self) -> None:
         loop, backoff_s = asyncio.get_running_loop(), RESTART_S

@@ -149,17 +149,18 @@ def _compile(folder: str) -> None:
 
 
 def _is_compiled(folder: str) -> bool:
-    """Whether each source is older than its bytecode. compileall takes ten times as long to see."""
-    suffix = f".{sys.implementation.cache_tag}.pyc"
-    try:
-        return all(
-            os.stat(f"{parent}/__pycache__/{name[:-3]}{suffix}").st_mtime >= os.stat(f"{parent}/{name}").st_mtime
-            for parent, _, names in os.walk(folder)
-            for name in names
-            if name.endswith(".py")
-        )
-    except OSError:
-        return False
+    """Whether all its bytecode is current. compileall takes several times as long to see that."""
+    sources = ((parent, name) for parent, _, names in os.walk(folder) for name in names if name.endswith(".py"))
+    for parent, name in sources:
+        try:
+            modified_s = int(os.stat(f"{parent}/{name}").st_mtime)
+            with open(f"{parent}/__pycache__/{name[:-3]}.{sys.implementation.cache_tag}.pyc", "rb", 0) as bytecode:
+                header = bytecode.read(12)
+        except OSError:
+            return False
+        if int.from_bytes(header[8:], "little") != modified_s:  # PEP 552
+            return False
+    return True
 
 
 if __name__ == "__main__":
