@@ -21,13 +21,14 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, Final, TypeVar
 from unittest.mock import patch
 
 from idunno.cli.common.running import run
 from idunno.cli.root import cli
 from idunno.node.admin import up_and_down
-from idunno.node.admin.background import spawn
+from idunno.node.admin.background import open_output, spawn
 from idunno.node.directory.config import change_setting
 from idunno.node.directory.holder import find_holder
 from idunno.node.directory.identity import BOOT_FILE, running_pid
@@ -224,18 +225,17 @@ class Cluster:
             change_setting(self.directory / name, setting, settings[setting])
 
     def up(self) -> Any:
-        with patch.multiple(up_and_down, WARM_NODES_MAX=WARM_NODES_MAX, spawn=self._spawn):
+        starter = contextlib.nullcontext(SimpleNamespace(start=self.spawn))
+        with patch.multiple(up_and_down, WARM_NODES_MAX=WARM_NODES_MAX, NodeForks=lambda directory: starter):
             return self.json("up", "--nodes", str(self.nodes), "--dir", str(self.directory), "--port", str(self.port))
 
-    def _spawn(self, node: Path) -> subprocess.Popen[bytes] | forks.Forked:
-        if not forks.is_enabled():
-            return spawn(node)
-        (node / "logs").mkdir(exist_ok=True)
-        return self._fork(node, ["--quiet"], os.environ, "/")
+    def spawn(self, node: Path) -> subprocess.Popen[bytes] | forks.Forked:
+        """How `up` starts a node here: with this process's variables of that moment."""
+        return self._fork(node, ["--quiet"], os.environ, "/") if forks.is_enabled() else spawn(node)
 
     def _fork(self, node: Path, options: list[str], env: Mapping[str, str], cwd: str) -> forks.Forked:
         args = ["idunno.node", *options, "--dir", str(node)]
-        with open(node / "logs" / "stderr.log", "ab") as log:
+        with open_output(node) as log:
             return fork_node(node, args, env, cwd, log.fileno(), log.fileno(), real_children=self.real_children)
 
     def down(self) -> Any:

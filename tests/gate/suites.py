@@ -88,9 +88,7 @@ CONTAINERS = Suite(
     "scripts/tools/containers",
     {"PATH": "$PWD/.venv-containers/bin:$PATH"},
 )
-CORE_OF_CONTAINERS = replace(
-    CONTAINERS, steps=(Step("containers", f"{_IN_CONTAINERS} {BY_FILE} 3 -m core"),)
-)
+CORE_OF_CONTAINERS = replace(CONTAINERS, steps=(Step("containers", f"{_IN_CONTAINERS} {BY_FILE} 3 -m core"),))
 RELEASES = Suite((Step("releases of libraries", "python -m pytest tests/releases"),))
 SKLEARN = Suite(
     (Step("scikit-learn", "python -m tests.unit.runtimes.in_place.sklearn_suite"),),

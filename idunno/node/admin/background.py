@@ -7,12 +7,30 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final, Protocol
 
 from idunno.base.ids import without_login
 
+MODULE: Final = "idunno.node"
 FULL_BYTES: Final = 64 * 1024
 """With less free space than this, a node cannot write the files that it needs to start."""
+
+
+class NodeProcess(Protocol):
+    """The part of subprocess.Popen that a node's start needs."""
+
+    def poll(self) -> int | None: ...
+
+    def terminate(self) -> None: ...
+
+
+def arguments_of(node: Path) -> list[str]:
+    return ["--quiet", "--dir", str(node)]
+
+
+def open_output(node: Path) -> BinaryIO:
+    (node / "logs").mkdir(exist_ok=True)
+    return open(node / "logs" / "stderr.log", "ab")
 
 
 def spawn(node: Path, *options: str, attended: bool = False) -> subprocess.Popen[bytes]:
@@ -22,10 +40,9 @@ def spawn(node: Path, *options: str, attended: bool = False) -> subprocess.Popen
     any reason.
     """
     options = (*options, "--attended") if attended else options
-    (node / "logs").mkdir(exist_ok=True)
-    with open(node / "logs" / "stderr.log", "ab") as output:
+    with open_output(node) as output:
         return subprocess.Popen(
-            [sys.executable, "-m", "idunno.node", "--quiet", "--dir", str(node), *options],
+            [sys.executable, "-m", MODULE, *arguments_of(node), *options],
             stdin=subprocess.PIPE if attended else subprocess.DEVNULL,
             stdout=output,
             stderr=output,

@@ -8,7 +8,6 @@
 from __future__ import annotations
 
 import asyncio
-import subprocess
 import time
 from collections.abc import AsyncIterator, Iterable
 from pathlib import Path
@@ -20,7 +19,7 @@ from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, Unavaila
 from idunno.base.ids import NodeId
 from idunno.coordinator.api import MEMBERS, STATUS, UPGRADE, Member, Members, Status, StatusResponse, Upgrade
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
-from idunno.node.admin.background import last_output
+from idunno.node.admin.background import NodeProcess, last_output
 from idunno.node.directory.identity import load_identity
 from idunno.node.members.self_fencing import has_left
 from idunno.node.services.announcements import to_terminal
@@ -49,8 +48,8 @@ class NodeView(msgspec.Struct, frozen=True):
 
 async def until_ready(
     nodes: list[Path],
-    processes: dict[Path, subprocess.Popen[bytes]],
-    starts: Iterable[tuple[Path, subprocess.Popen[bytes]]] = (),
+    processes: dict[Path, NodeProcess],
+    starts: Iterable[tuple[Path, NodeProcess]] = (),
     timeout_s: float | None = None,
 ) -> tuple[list[Member], str, str, list[str]]:
     """Wait until every node responds, sees all others active, and knows the same scheduler.
@@ -107,7 +106,7 @@ async def until_ready(
 
 
 async def _start_paced(
-    starts: Iterable[tuple[Path, subprocess.Popen[bytes]]], processes: dict[Path, subprocess.Popen[bytes]]
+    starts: Iterable[tuple[Path, NodeProcess]], processes: dict[Path, NodeProcess]
 ) -> AsyncIterator[int]:
     """Start one node for each core at a time, and yield how many were started while others wait.
 
@@ -124,11 +123,11 @@ async def _start_paced(
             loading = [one for one in loading if not has_left(one) and isinstance(await view_of(one), IdunnoError)]
 
 
-def _check_running(processes: dict[Path, subprocess.Popen[bytes]]) -> None:
+def _check_running(processes: dict[Path, NodeProcess]) -> None:
     """Raises Unavailable for a node that has ended without leaving its cluster."""
     for node, process in processes.items():
-        if process.poll() is not None and not has_left(node):
-            raise Unavailable(f"node {node.name} ended with status {process.returncode}: {last_output(node)}")
+        if (status := process.poll()) is not None and not has_left(node):
+            raise Unavailable(f"node {node.name} ended with status {status}: {last_output(node)}")
 
 
 async def raise_version(node: Path) -> tuple[int, str]:

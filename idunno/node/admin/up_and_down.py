@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import signal
 import socket
-import subprocess
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -27,7 +26,8 @@ from idunno.base.descriptors import sync_directory
 from idunno.base.errors import Conflict, DiskFailed, IdunnoError, InvalidArgument
 from idunno.coordinator.api import Member
 from idunno.models.hosted.needs import NO_LABELS, checked_labels
-from idunno.node.admin.background import spawn
+from idunno.node.admin.background import NodeProcess
+from idunno.node.admin.forks import NodeForks
 from idunno.node.admin.init_and_join import make_cluster
 from idunno.node.admin.local_ports import HOST, bind_problem, free_addresses, parse_served, ports_of, with_served
 from idunno.node.admin.readiness import ALL_LEFT, ask, raise_version, until_ready
@@ -118,7 +118,8 @@ def up(
     with exclusive(directory):
         restarts = stop_restarter(directory)
         try:
-            response = _up(directory, nodes, port, http, serve, labels, timeout_s)
+            with NodeForks(directory) as forks:
+                response = _up(directory, forks, nodes, port, http, serve, labels, timeout_s)
             restarts = restarts or restart
         finally:
             if restarts:
@@ -128,6 +129,7 @@ def up(
 
 def _up(
     directory: Path,
+    forks: NodeForks,
     nodes: int | None,
     port: int | None,
     http: int | None,
@@ -167,8 +169,8 @@ def _up(
     stopped = [node for node in found if find_holder(node) is None]
     for node in stopped:
         _check_port(load_config(node))
-    processes: dict[Path, subprocess.Popen[bytes]] = {}
-    starts = ((node, spawn(node)) for node in stopped)
+    processes: dict[Path, NodeProcess] = {}
+    starts = ((node, forks.start(node)) for node in stopped)
     try:
         members, scheduler, cluster, gone = run_async(until_ready(found, processes, starts, timeout_s))
         version, held_back = run_async(raise_version(next(node for node in found if node.name not in gone)))

@@ -24,8 +24,8 @@ class AskInvitation(msgspec.Struct, frozen=True):
 
 INVITE: Final = Method("gateway.invite", AskInvitation, Invitation, Role.NODE, provisional=True)
 INVITE_S: Final = 3.0
-START_S: Final = 2.0
-"""The part of INVITE_S that may go to the start of the first gateway."""
+PAUSES_S: Final = (0.0, 0.5, 1.0, 1.5)
+"""Before each try. A node's first gateway may start only with the request that needs the link."""
 EXPECTED_S: Final = 30.0
 """How long after an invitation the gateway gets connections: two steps of `doctor`, and a margin.
 At other times, strangers cannot take its descriptors."""
@@ -40,11 +40,15 @@ class GatewayInvitations:
         node.server.register(INVITE, self._serve)
 
     async def fetch(self, name: str) -> Invitation:
-        """The invitation has no port if the node is down."""
+        """The invitation has no port if the node is down, or if its gateway does not start."""
         try:
             node = self._node.machine.roster.resolve(name)
             request = AskInvitation(can_use_node_port=True)
-            invitation = await self._node.peers.to(node.node).call(INVITE, request, timeout_s=INVITE_S)
+            for pause_s in PAUSES_S:
+                await asyncio.sleep(pause_s)
+                invitation = await self._node.peers.to(node.node).call(INVITE, request, timeout_s=INVITE_S)
+                if invitation.port or invitation.is_node_port or invitation.error:
+                    break
         except IdunnoError as error:
             log.debug("no invitation to another gateway", extra={"node": name, "error": str(error)})
             return Invitation()
@@ -64,8 +68,6 @@ class GatewayInvitations:
         if call.peer.node is None:
             raise PermissionDenied("only the gateways of nodes are invited")
         name = self._node.machine.roster.name(call.peer.node)
-        if self._gateway.starts_ahead:  # it may still wait for an idle core, and a WebSocket needs the link
-            await self._gateway.start_now(START_S)
         return await self._invite(name, at_node_port=self._shares_port and call.request.can_use_node_port)
 
     async def _invite(self, name: str, *, at_node_port: bool) -> Invitation:

@@ -16,7 +16,6 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 import idunno
 from idunno.base.errors import ModelFailed, PermissionDenied
-from tests.cluster import harness
 from tests.cluster.harness import Cluster
 from tests.cluster.serving.support import post
 from tests.support.samples.openai_servers import Server, chunk, event
@@ -45,14 +44,14 @@ def self_signed(path):
 @pytest.fixture(scope="module")
 def setting(tmp_path_factory):
     """Only n2 has the key and the CA."""
-    ca, spawn = tmp_path_factory.mktemp("ca") / "ours.pem", harness._spawn
+    ca, spawn = tmp_path_factory.mktemp("ca") / "ours.pem", Cluster.spawn
 
-    def with_variables(node):
+    def with_variables(cluster, node):
         with patch.dict(os.environ, {VARIABLE: KEY, "IDUNNO_UPSTREAM_CA": str(ca)} if node.name == "n2" else {}):
-            return spawn(node)
+            return spawn(cluster, node)
 
     with (
-        patch.object(harness, "_spawn", with_variables),
+        patch.object(Cluster, "spawn", with_variables),
         Cluster(2) as cluster,
         Server("a", KEY, self_signed(ca)) as server,
         idunno.connect(str(cluster.directory)) as admin,

@@ -37,14 +37,10 @@ class ProxiedCluster(harness.Cluster):
         (folder / "hook").mkdir()
         (folder / "hook" / "sitecustomize.py").write_text(FOLDER_HOOK)
 
-    def up(self):
-        def spawn(node, spawn=harness._spawn):
-            variables = seaweed.environment(self.proxy.endpoints[node.name])
-            with patch.dict(os.environ, variables, PYTHONPATH=str(self.folder / "hook")):
-                return spawn(node)
-
-        with patch.object(harness, "_spawn", spawn):
-            return super().up()
+    def spawn(self, node):
+        variables = seaweed.environment(self.proxy.endpoints[node.name])
+        with patch.dict(os.environ, variables, PYTHONPATH=str(self.folder / "hook")):
+            return super().spawn(node)
 
     def connect(self, name=""):
         return idunno.connect(self.directory / name, timeout_s=120)

@@ -35,7 +35,7 @@ def up(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Callable[[], dict[str
     async def ready(nodes: list[Path], *_: object) -> tuple[list[object], str, str, list[str]]:
         return [], nodes[0].name, load_identity(nodes[0]).cluster, []
 
-    monkeypatch.setattr(up_and_down, "spawn", lambda node: None)
+    monkeypatch.setattr(up_and_down, "NodeForks", nullcontext)
     monkeypatch.setattr(up_and_down, "until_ready", ready)
     monkeypatch.setattr(local_ports, "bind_problem", lambda host, port: "it is in use" * (port == 8001))
     monkeypatch.setattr(up_and_down, "_check_port", lambda config: None)
