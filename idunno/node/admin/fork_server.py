@@ -76,10 +76,8 @@ def _become(node: Path) -> None:
         for number, file in enumerate((nothing, output, output)):
             os.dup2(file.fileno(), number)
     sys.argv[1:] = arguments_of(node)
-    try:
+    with suppress(OSError):  # the node works without, and a line here would pass for its last error
         _set_command_line([sys.executable, "-m", MODULE, *sys.argv[1:]])
-    except OSError as error:
-        sys.stderr.write(f"warning: `ps` cannot show which node this process is: {error}\n")
 
 
 def _set_command_line(words: Sequence[str]) -> None:

@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import os
+import signal
 import socket
 import subprocess
 import sys
+import tempfile
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
+from idunno.base.errors import Unavailable
 from idunno.base.ids import without_login
 from idunno.node.admin.background import NodeProcess, arguments_of, open_output
+from idunno.node.directory.holder import signal_holder
+from idunno.node.directory.identity import running_pid
 
 SERVER: Final = "idunno.node.admin.fork_server"
 EXIT_S: Final = 30.0
@@ -27,11 +32,14 @@ class NodeForks:
     def __init__(self, directory: Path) -> None:
         self._statuses: dict[str, int | None] = {}
         self._requests, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        self._errors = tempfile.TemporaryFile()  # noqa: SIM115 - `__exit__` closes it
         with theirs:
             self._server = subprocess.Popen(
+                # With a node's options, its command line has room for that of a node.
                 [sys.executable, "-m", SERVER, *arguments_of(directory)],
-                stdin=theirs,
+                stdin=theirs.fileno(),
                 stdout=subprocess.DEVNULL,
+                stderr=self._errors,
                 start_new_session=True,
                 cwd="/",
                 env=without_login(),
@@ -44,6 +52,7 @@ class NodeForks:
         if not self._statuses:
             self._server.kill()
         self._requests.close()
+        self._errors.close()
         with suppress(subprocess.TimeoutExpired):
             self._server.wait(EXIT_S)
 
@@ -51,28 +60,41 @@ class NodeForks:
         """Raises OSError if the node could not write its output."""
         open_output(node).close()
         self._statuses[node.name] = None
-        self.request("start", node.name)
-        return _ForkedNode(self, node.name)
+        self._request("start", node)
+        return _ForkedNode(self, node)
 
-    def request(self, verb: str, name: str) -> None:
-        with suppress(ConnectionError):  # `status_of` reports the server's end
-            self._requests.send(os.fsencode(f"{verb} {name}"))
+    def stop(self, node: Path) -> None:
+        if not self._request("stop", node) and (pid := running_pid(node)) is not None:
+            signal_holder(node, pid, signal.SIGTERM)
 
-    def status_of(self, name: str) -> int | None:
-        """The node's exit status, or that of the server if it has died; None while both run."""
+    def status_of(self, node: Path) -> int | None:
+        """Its exit status; None while it runs. Raises Unavailable if the server has died."""
         with suppress(BlockingIOError, ConnectionError):
             while report := self._requests.recv(1024, socket.MSG_DONTWAIT):
-                status, ended = os.fsdecode(report).split(" ", 1)
-                self._statuses[ended] = int(status)
-        return self._server.poll() if self._statuses[name] is None else self._statuses[name]
+                status, name = os.fsdecode(report).split(" ", 1)
+                self._statuses[name] = int(status)
+        if self._server.poll() is not None:
+            self._errors.seek(0)
+            last_line = self._errors.read().decode(errors="replace").strip().rpartition("\n")[2]
+            how = last_line[:300] or f"status {self._server.returncode}"
+            raise Unavailable(f"the process that starts the nodes has ended: {how}")
+        return self._statuses[node.name]
+
+    def _request(self, verb: str, node: Path) -> bool:
+        """False: the server has died, which `status_of` reports."""
+        try:
+            self._requests.send(os.fsencode(f"{verb} {node.name}"))
+        except ConnectionError:
+            return False
+        return True
 
 
 class _ForkedNode(NamedTuple):
     forks: NodeForks
-    name: str
+    node: Path
 
     def poll(self) -> int | None:
-        return self.forks.status_of(self.name)
+        return self.forks.status_of(self.node)
 
     def terminate(self) -> None:
-        self.forks.request("stop", self.name)
+        self.forks.stop(self.node)

@@ -110,7 +110,7 @@ async def _start_paced(
 ) -> AsyncIterator[int]:
     """Start one node for each core at a time, and yield how many were started while others wait.
 
-    If all loaded their code at once, those that run would miss their pings and elections.
+    If all started at once, those that run would miss their pings and elections.
     """
     loading: list[Path] = []
     for node, process in starts:

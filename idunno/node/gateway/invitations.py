@@ -24,8 +24,9 @@ class AskInvitation(msgspec.Struct, frozen=True):
 
 INVITE: Final = Method("gateway.invite", AskInvitation, Invitation, Role.NODE, provisional=True)
 INVITE_S: Final = 3.0
-PAUSES_S: Final = (0.0, 0.5, 1.0, 1.5)
-"""Before each try. A node's first gateway may start only with the request that needs the link."""
+"""For all tries together, so that they end before the gateway asks again."""
+AGAIN_S: Final = 0.5
+"""Between two tries. A node's first gateway may start only with the request that needs the link."""
 EXPECTED_S: Final = 30.0
 """How long after an invitation the gateway gets connections: two steps of `doctor`, and a margin.
 At other times, strangers cannot take its descriptors."""
@@ -41,14 +42,16 @@ class GatewayInvitations:
 
     async def fetch(self, name: str) -> Invitation:
         """The invitation has no port if the node is down, or if its gateway does not start."""
+        clock = asyncio.get_running_loop().time
         try:
             node = self._node.machine.roster.resolve(name)
             request = AskInvitation(can_use_node_port=True)
-            for pause_s in PAUSES_S:
-                await asyncio.sleep(pause_s)
-                invitation = await self._node.peers.to(node.node).call(INVITE, request, timeout_s=INVITE_S)
-                if invitation.port or invitation.is_node_port or invitation.error:
+            end_s = clock() + INVITE_S
+            while True:
+                invitation = await self._node.peers.to(node.node).call(INVITE, request, timeout_s=end_s - clock())
+                if invitation != Invitation() or clock() + 2 * AGAIN_S >= end_s:
                     break
+                await asyncio.sleep(AGAIN_S)
         except IdunnoError as error:
             log.debug("no invitation to another gateway", extra={"node": name, "error": str(error)})
             return Invitation()

@@ -49,3 +49,15 @@ def test_a_node_that_cannot_start_fails_up_and_the_others_are_stopped(cluster):
     with pytest.raises(Unavailable, match="n2"):
         up_and_down.up(cluster.directory)
     until(lambda: not cluster.living(), "the end of the others")
+
+
+def test_the_servers_death_is_no_nodes_fault_and_they_can_still_be_stopped(cluster):
+    node = cluster.directory / "n1"
+    with NodeForks(cluster.directory) as forks:
+        process = forks.start(node)
+        until(lambda: listens(node), "its start")
+        forks._server.kill()
+        with pytest.raises(Unavailable):
+            until(process.poll, "the error")
+        process.terminate()
+    until(lambda: running_pid(node) is None, "its end")

@@ -11,12 +11,13 @@ from idunno.gateway.control.messages import Invitation
 from idunno.node.gateway.invitations import GatewayInvitations
 
 
-@pytest.mark.parametrize(("starts_after_s", "port"), [(0, 7400), (1.2, 7400), (60, 0)])
-async def test_it_is_invited_soon_after_that_start_or_gives_up_before_its_next_request(starts_after_s, port):
+@pytest.mark.parametrize(("starts_after_s", "call_s", "port"), [(0, 0, 7400), (1.2, 0, 7400), (60, 0, 0), (60, 2, 0)])
+async def test_it_is_invited_soon_after_that_start_or_gives_up_in_time(starts_after_s, call_s, port):
     clock = asyncio.get_running_loop().time
     began_s = clock()
 
     async def call(method, request, timeout_s):
+        await asyncio.sleep(min(call_s, timeout_s))
         return Invitation(is_node_port=clock() - began_s >= starts_after_s)
 
     node = Mock()
