@@ -16,8 +16,8 @@ from collections.abc import Iterator
 import pytest
 
 from tests import tiers
+from tests.needs import skip_lightgbm_without_openmp
 from tests.support.loops import run
-from tests.support.needs import skip_lightgbm_without_openmp
 from tests.support.seeds import examples
 
 # The tests start hundreds of processes. Each would compile idunno anew if nothing compiled were
@@ -96,10 +96,11 @@ def _garbage() -> Iterator[None]:
 @pytest.fixture
 def forked_runners(monkeypatch: pytest.MonkeyPatch) -> None:
     """The test's own event loops fork plain runners, as the nodes of real clusters do."""
-    from tests.cluster import forked_children, forks
+    from tests.cluster import forks
+    from tests.cluster.forks import children
 
     if forks.is_enabled():
-        forked_children.install(forks.server(forks.CHILD), monkeypatch.setattr)
+        children.install(forks.server(forks.CHILD), monkeypatch.setattr)
 
 
 def pytest_runtest_setup() -> None:

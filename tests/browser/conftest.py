@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 
 from tests.browser.chromium import PROGRAM, Chromium, Page
-from tests.support.needs import not_installed
+from tests.needs import not_installed
 
 
 @pytest.fixture(scope="session")

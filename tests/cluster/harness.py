@@ -132,7 +132,7 @@ class CommandFailed(Exception):
 class Cluster:
     """A cluster of `idunno up` in a directory of its own. Use as a context manager.
 
-    `real_children`: its nodes start a new interpreter for each process (forked_children.py).
+    `real_children`: its nodes start a new interpreter for each process (forks/children.py).
     """
 
     def __init__(self, nodes: int, *, real_children: bool = False) -> None:
@@ -218,6 +218,7 @@ class Cluster:
 
     def configure(self, *names: str, **settings: Any) -> None:
         """Change node.toml of these nodes, or of all. It also works before the first start."""
+        self.real_children |= "model_memory" in settings  # a forked one has pandas, and so is larger
         if not (self.directory / "n1").exists():
             with patch.object(up_and_down, "WARM_NODES_MAX", WARM_NODES_MAX):
                 up_and_down._make(self.directory, self.nodes, self.port, None, ())

@@ -14,7 +14,7 @@ import pytest
 
 from tests.cluster.harness import TOP, Cluster
 from tests.models.reader import matches, shell
-from tests.support.needs import needs
+from tests.needs import needs
 
 pytestmark = [pytest.mark.cluster, pytest.mark.smoke, needs("curl")]
 

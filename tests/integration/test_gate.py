@@ -10,7 +10,7 @@ from tests.cluster.harness import TOP
 from tests.gate.__main__ import RESULTS, run_option
 from tests.gate.steps import CANNOT_RUN, FAILED, PASSED, Step
 from tests.gate.suites import OPTIONS, Option, Suite
-from tests.support.needs import needs
+from tests.needs import needs
 
 FOLDERS = {path.relative_to(TOP).parts[1] for path in TOP.glob("tests/**/test_*.py")}
 OWN_SUITES = {"clients", "containers", "deploy", "machines", "models", "releases"}

@@ -20,7 +20,7 @@ from hatchling import build as backend
 from idunno.features.doctor.core.findings import TreeKernel
 from idunno.node.directory import examination
 from idunno.runtimes.trees import build, library
-from tests.support.needs import needs_compiler
+from tests.needs import needs_compiler
 
 pytestmark = needs_compiler
 

@@ -26,8 +26,7 @@ from idunno.base.descriptors import sync_directory
 from idunno.base.errors import Conflict, DiskFailed, IdunnoError, InvalidArgument
 from idunno.coordinator.api import Member
 from idunno.models.hosted.needs import NO_LABELS, checked_labels
-from idunno.node.admin.background import NodeProcess
-from idunno.node.admin.forks import NodeForks
+from idunno.node.admin.background import NodeForks, NodeProcess
 from idunno.node.admin.init_and_join import make_cluster
 from idunno.node.admin.local_ports import HOST, bind_problem, free_addresses, parse_served, ports_of, with_served
 from idunno.node.admin.readiness import ALL_LEFT, ask, raise_version, until_ready

@@ -14,7 +14,7 @@ import sys
 import pytest
 
 from tests.cluster.harness import TOP, free_ports
-from tests.support.needs import needs
+from tests.needs import needs
 
 pytestmark = [pytest.mark.cluster, pytest.mark.lengthy]
 needs_wrk = needs("wrk")

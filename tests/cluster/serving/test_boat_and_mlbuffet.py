@@ -22,7 +22,7 @@ from idunno.node.admin.up_and_down import port_problem
 from idunno.node.directory.config import load_config
 from idunno.node.directory.identity import running_pid
 from tests.cluster.harness import Cluster, free_ports, until
-from tests.support.needs import needs
+from tests.needs import needs
 
 pytestmark = pytest.mark.cluster
 needs_curl = needs("curl")

@@ -9,8 +9,7 @@ import pytest
 
 from idunno.base.errors import Unavailable
 from idunno.node.admin import up_and_down
-from idunno.node.admin.background import last_output
-from idunno.node.admin.forks import NodeForks
+from idunno.node.admin.background import NodeForks, last_output
 from idunno.node.directory.identity import running_pid
 from tests.cluster.harness import Cluster, listens, until
 

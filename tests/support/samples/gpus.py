@@ -11,7 +11,7 @@ import onnx.parser
 import pytest
 
 from idunno.features.gpus.service.checks import TINY_MODEL
-from tests.support.needs import NO_COMPILER
+from tests.needs import NO_COMPILER
 
 MESA = Path(__file__).parents[3] / ".venv-vulkan"
 TINY = str(TINY_MODEL / "model.onnx")

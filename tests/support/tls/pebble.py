@@ -6,7 +6,7 @@ import time
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.support.needs import needs
+from tests.needs import needs
 
 needs_pebble = needs("pebble")
 

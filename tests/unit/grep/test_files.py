@@ -8,7 +8,7 @@ from idunno.grep.engine import Search
 from idunno.grep.files import open_files
 from idunno.grep.messages import Order, Query
 from idunno.grep.ripgrep import count_lines, suits
-from tests.support.needs import needs
+from tests.needs import needs
 from tests.unit.grep.support import Ring
 
 TEXT = "one 12 [x]\nOne_two\r\n\nÄpfel äpfel\tK\u212a\n".encode() + b"\xff\x00one\n10.0.3.4 PUT a@b.org\nlast one"
@@ -50,6 +50,7 @@ def test_rg_gets_no_pattern_that_it_may_read_in_another_way(pattern):
 
 
 @pytest.mark.slow
+@pytest.mark.real_time
 @needs("rg", "ripgrep")
 @pytest.mark.parametrize("options", [{}, {"ignore_case": True}, {"invert": True}])
 async def test_rg_counts_what_python_counts(tmp_path, options):

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from idunno.node.admin.init_and_join import init
-from tests.support.needs import needs
+from tests.needs import needs
 
 
 @pytest.fixture

@@ -24,7 +24,7 @@ from pathlib import Path
 from idunno.ipc.spawn import HASH_SEED, VARIABLES
 
 NODE, COMMAND, CHILD = "node", "command", "child"
-"""The kinds of servers in fork_server.py. CHILD is for forked_children.py."""
+"""The kinds of servers in serving.py. CHILD is for children.py."""
 
 
 def is_enabled() -> bool:
@@ -37,7 +37,7 @@ def server(kind: str, _generation: int = 0) -> socket.socket:
     ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
     with theirs:
         process = subprocess.Popen(
-            [sys.executable, "-P", Path(__file__).with_name("fork_server.py"), kind],
+            [sys.executable, "-P", Path(__file__).with_name("serving.py"), kind],
             stdin=theirs,
             stdout=subprocess.DEVNULL,
             env={**os.environ, **VARIABLES, **HASH_SEED} if kind == CHILD else None,

@@ -1,15 +1,18 @@
-"""The other side of forks.py: `python -P fork_server.py KIND` imports the modules of that kind of
+"""The other side of this package: `python -P serving.py KIND` imports the modules of that kind of
 program, and forks a process for each request on its standard input."""
 
 from __future__ import annotations
 
+import _multiprocessing
 import contextlib
+import ctypes.util
 import fcntl
 import gc
 import importlib
 import io
 import json
 import os
+import pwd
 import runpy
 import select
 import signal
@@ -19,7 +22,7 @@ import time
 from typing import NamedTuple
 
 PRELOADED = {
-    "node": ("argparse", "uvloop", "idunno.node.run", "idunno.node.process", "tests.cluster.forked_children"),
+    "node": ("argparse", "uvloop", "idunno.node.run", "idunno.node.process", "tests.cluster.forks.children"),
     "command": (
         *("idunno.cli.main", "idunno.cli.root", "idunno.client.api", "idunno.client.connection.dial"),
         *("idunno.client.deploy.steps", "idunno.sdfs.client.file_client"),
@@ -32,6 +35,11 @@ PRELOADED = {
     ),
 }
 LAUNCHER = "idunno.sandbox.child.launcher"
+_OUTSIDE_SANDBOX = [
+    (module, name, getattr(module, name))
+    for module, name in ((pwd, "getpwuid"), (ctypes.util, "find_library"), (_multiprocessing, "SemLock"))
+]
+"""What the sandbox's stand-ins replace. A gateway needs the originals."""
 
 
 class Request(NamedTuple):
@@ -57,6 +65,8 @@ def main(kind: str) -> None:
     if request.args[0] == LAUNCHER:
         sys.modules[LAUNCHER].launch()
     else:
+        for module, name, original in _OUTSIDE_SANDBOX:
+            setattr(module, name, original)
         sys.modules.pop(request.args[0], None)  # or runpy warns that it is imported already
         runpy.run_module(request.args[0], run_name="__main__", alter_sys=True)
 
@@ -122,7 +132,7 @@ def _become(request: Request) -> None:
     for descriptor in (null, *given):
         os.close(descriptor)
     if rest:
-        sys.modules["tests.cluster.forked_children"].install(socket.socket(fileno=rest[0]))
+        sys.modules["tests.cluster.forks.children"].install(socket.socket(fileno=rest[0]))
     # The old objects know their old files.
     sys.stdin = sys.__stdin__ = open(0, closefd=False)  # noqa: SIM115
     sys.stdout = sys.__stdout__ = _output(1, "strict", request.environment)

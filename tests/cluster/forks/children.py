@@ -1,4 +1,4 @@
-"""Lets an event loop fork a node's gateway, transfers and plain runners from a server of forks.py.
+"""Lets an event loop fork a node's gateway, transfers and plain runners from a fork server.
 
 A forked runner runs the launcher, and so has the real sandbox and limits. But it is no child of
 its node, has another command line, and has imported pandas and pyarrow before its sandbox. A test
