@@ -76,7 +76,7 @@ def _remove(directory: Path) -> None:
 def _start(directory: Path, count: int, tries: int = STARTS_MAX) -> list[subprocess.Popen[bytes]]:
     processes = {node: spawn(node, attended=True) for node in create_nodes(directory, _configs(count))}
     try:
-        run_async(until_ready(list(processes), processes))
+        run_async(until_ready(list(processes), dict(processes)))
     except Unavailable:
         if tries == 1:
             raise

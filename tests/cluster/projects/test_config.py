@@ -30,7 +30,7 @@ def predict(batch: list[dict]):
 
 @pytest.fixture(scope="module")
 def cluster():
-    with Cluster(2) as cluster:
+    with Cluster(2, real_children=True) as cluster:  # a test limits their memory
         yield cluster
 
 
