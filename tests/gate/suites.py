@@ -40,8 +40,8 @@ PYTEST = "python -m pytest" if os.environ.get("IDUNNO_LONG") else "python -m pyt
 BY_TEST = f"--numprocesses {PROCESSES} --dist worksteal"
 # In their order, so that the files of a package can share a cluster.
 BY_FILE = "--dist loadfile --no-loadscope-reorder --numprocesses"
-CLUSTERS_AT_ONCE = min(4, PROCESSES + 1)
-"""A cluster waits for its timers a third of the time."""
+CLUSTERS_AT_ONCE = min(4, PROCESSES)
+"""One keeps a core busy. With more than that, leaders miss their heartbeats."""
 UNITS = "tests/integration tests/unit"
 REAL = "tests/browser tests/cluster tests/connectors"
 
@@ -88,7 +88,9 @@ CONTAINERS = Suite(
     "scripts/tools/containers",
     {"PATH": "$PWD/.venv-containers/bin:$PATH"},
 )
-CORE_OF_CONTAINERS = replace(CONTAINERS, steps=(Step("containers", f"{_IN_CONTAINERS} {BY_FILE} 3 -m core"),))
+CORE_OF_CONTAINERS = replace(
+    CONTAINERS, steps=(Step("containers", f"{_IN_CONTAINERS} {BY_FILE} {CLUSTERS_AT_ONCE} -m core"),)
+)
 RELEASES = Suite((Step("releases of libraries", "python -m pytest tests/releases"),))
 SKLEARN = Suite(
     (Step("scikit-learn", "python -m tests.unit.runtimes.in_place.sklearn_suite"),),

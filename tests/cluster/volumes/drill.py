@@ -142,8 +142,8 @@ class Drill:
     def leave(self) -> None:
         holder = self.holder()
         with self.writing(without=holder) as failures:
-            output = self.cluster.command("leave", holder, where=self.beside(holder), timeout_s=180)
-        assert "has moved" in output, output
+            self.cluster.command("leave", holder, where=self.beside(holder), timeout_s=180)
+        assert self.cluster.json("volume", "show", "notes", where=self.beside(holder))["node"] != holder
         assert not failures, failures
         self.retire(holder)
 
