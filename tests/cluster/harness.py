@@ -166,20 +166,25 @@ class Cluster:
     def environment(self, where: str | None = None) -> dict[str, str]:
         return {**os.environ, "IDUNNO_CLUSTER": where or str(self.directory), "IDUNNO_HOME": str(self.home)}
 
+    def run(
+        self, *words: str, timeout_s: float = COMMAND_TIMEOUT_S, where: str | None = None
+    ) -> subprocess.CompletedProcess[str]:
+        """Run `idunno WORDS` to its end, whatever its exit status."""
+        if forks.is_enabled():
+            return forks.run(words, self.environment(where), timeout_s + 30)
+        return subprocess.run(
+            [sys.executable, "-m", "idunno", *words],
+            env=self.environment(where),
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=timeout_s + 30,
+            check=False,
+        )
+
     def command(self, *words: str, timeout_s: float = COMMAND_TIMEOUT_S, where: str | None = None) -> str:
         """Run `idunno WORDS` and return its standard output. Raises CommandFailed."""
-        if forks.is_enabled():
-            done = forks.run(words, self.environment(where), timeout_s + 30)
-        else:
-            done = subprocess.run(
-                [sys.executable, "-m", "idunno", *words],
-                env=self.environment(where),
-                stdin=subprocess.DEVNULL,
-                capture_output=True,
-                text=True,
-                timeout=timeout_s + 30,
-                check=False,
-            )
+        done = self.run(*words, timeout_s=timeout_s, where=where)
         if done.returncode != 0:
             raise CommandFailed(words, done)
         return done.stdout

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import itertools
 import json
 import os
@@ -26,6 +27,11 @@ def copy_back(folder):
 
 def vacuum(folder):
     DeltaTable(folder).vacuum(retention_hours=0, enforce_retention_duration=False, dry_run=False)
+
+
+@functools.lru_cache(1_000)  # few files change in a night
+def _rows_of(parquet):
+    return pq.ParquetFile(pa.BufferReader(parquet)).read().to_pylist()
 
 
 class Input:
@@ -58,7 +64,7 @@ class Files(Input):
         return sorted(self.folder.glob("*=*/part*"))
 
     def load(self, path):
-        return pq.ParquetFile(path).read().to_pylist()
+        return _rows_of(path.read_bytes())
 
     def save(self, path, rows):
         pq.write_table(pa.Table.from_pylist(rows), path)

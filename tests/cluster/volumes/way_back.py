@@ -109,9 +109,9 @@ class WayBack:
         self.run("deploy", "back", str(project), *(["--container"] if self.image else ["--web", "app:app"]))
 
     def run(self, *words, fails=False):
-        process = self.cluster.start(*words)
-        output = "".join(process.communicate(timeout=180))
-        assert bool(process.returncode) == fails, output
+        done = self.cluster.run(*words, timeout_s=150)
+        output = done.stdout + done.stderr
+        assert bool(done.returncode) == fails, output
         return output
 
     def printed(self, output):

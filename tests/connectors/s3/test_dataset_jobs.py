@@ -186,9 +186,9 @@ def test_only_needed_columns_are_fetched(cluster, admin, tmp_path):
     admin.deploy("sum", tmp_path / "sum.onnx")
     lake.run(admin, "sum", keep="id", batch_size=2000)
     np.testing.assert_allclose(lake.table().iloc[:, 1], table.x + 1)
-    requests = [request for request in cluster.proxy.requests if "/in/wide" in request.text]
-    fetched = sum(request.response_bytes for request in requests)
-    assert 0 < fetched < len(content) / 20, [(one.sender, one.response_bytes) for one in requests]
+    # Not their sum: on a busy machine rows seem slow, so there are more splits, and each fetches.
+    sizes = [request.response_bytes for request in cluster.proxy.requests if "/in/wide" in request.text]
+    assert 0 < max(sizes) < len(content) / 100
     admin.undeploy("sum")
 
 

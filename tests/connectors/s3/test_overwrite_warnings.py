@@ -28,9 +28,8 @@ def test_every_way_to_add_a_location_warns_once(site, tmp_path, caplog):
     url, warning = "s3://added/", lacks_conditions("s3://added/")
     (tmp_path / "cluster.toml").write_text(f'[locations."{url}"]\nwrite = ["{url}"]\n')
     for words in (["apply", str(tmp_path / "cluster.toml")], ["location", "add", url, "--write", url]):
-        process = cluster.start(*words)
-        assert "".join(process.communicate(timeout=60)).count(warning) == 1
-        assert process.returncode == 0
+        done = cluster.run(*words)
+        assert (done.returncode, (done.stdout + done.stderr).count(warning)) == (0, 1)
     assert cluster.json("location", "add", url, "--write", url)["warnings"] == [warning]
     with cluster.connect() as client:
         assert client.add_location(url, write=url).warnings == [warning]
@@ -53,9 +52,9 @@ def test_each_run_with_a_delta_output_warns(site, manner):
     cluster, server = site
     source, output = prepare(site, f"runs-{manner}", manner)
     for _ in range(2):  # the second has nothing to do
-        process = cluster.start("infer", "double", source, "--output", output, "--format", "delta")
-        shown = "".join(process.communicate(timeout=120))
-        assert process.returncode == 0, shown
+        done = cluster.run("infer", "double", source, "--output", output, "--format", "delta", timeout_s=90)
+        shown = done.stdout + done.stderr
+        assert done.returncode == 0, shown
         assert (lacks_conditions(output) in shown) == (manner in LACKING), shown
     assert not any(map(STAGED.search, server.objects))
 

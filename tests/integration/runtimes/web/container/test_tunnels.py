@@ -39,6 +39,8 @@ pytestmark = pytest.mark.slow
 every_way = pytest.mark.parametrize("way", ["local", "link"])
 SIGNATURE = Signature("web", (), (), port=80, route="/predict")
 LARGE = {"Content-Length": str(2**40)}
+LARGE_FRAME = b"\x82\x7f" + (2**40).to_bytes(8)
+"""The head of a WebSocket frame. Without it, zeros would be millions of empty frames."""
 
 
 class Served:
@@ -132,7 +134,7 @@ def fill(wire):
 
 @every_way
 def test_a_socket_carries_bytes_in_order_and_each_sides_end(site):
-    data = b"".join(pieces(4))
+    data = LARGE_FRAME + b"".join(pieces(4))
     with site.greeted(Authorization=f"Bearer {KEY}") as one, ThreadPoolExecutor() as threads:
         assert "Authorization" not in one.headers["saw"]
         assert "set-cookie" not in one.headers
@@ -149,10 +151,11 @@ def test_a_socket_carries_bytes_in_order_and_each_sides_end(site):
 @every_way
 def test_a_slow_reader_stops_only_its_own_writer(site):
     with site.greeted() as slow, Wire(site.port, "POST /web/m/wait", LARGE) as waiting:
-        sent = fill(slow)
+        slow.socket.sendall(LARGE_FRAME)
+        sent = LARGE_FRAME + bytes(fill(slow))
         fill(waiting)
         assert upload(site.port, "/web/m/", 3) == (200, checksum(3))
-        assert slow.file.read(sent) == bytes(sent)
+        assert slow.file.read(len(sent)) == sent
         site.get("/open")
     site.noted("cut")
 
