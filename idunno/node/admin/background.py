@@ -8,7 +8,6 @@ import signal
 import socket
 import subprocess
 import sys
-import tempfile
 from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple, Protocol, Self
@@ -71,14 +70,13 @@ class NodeForks:
     def __init__(self, directory: Path) -> None:
         self._statuses: dict[str, int | None] = {}
         self._requests, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
-        self._errors = tempfile.TemporaryFile()  # noqa: SIM115 - `__exit__` closes it
         with theirs:
             self._server = subprocess.Popen(
                 # With a node's options, its command line has room for that of a node.
                 [sys.executable, "-m", FORK_SERVER, *arguments_of(directory)],
                 stdin=theirs.fileno(),
                 stdout=subprocess.DEVNULL,
-                stderr=self._errors,
+                stderr=subprocess.PIPE,  # a file would fail on a full disk
                 start_new_session=True,
                 cwd="/",
                 env=without_login(),
@@ -91,9 +89,8 @@ class NodeForks:
         if not self._statuses:
             self._server.kill()
         self._requests.close()
-        self._errors.close()
         with suppress(subprocess.TimeoutExpired):
-            self._server.wait(EXIT_S)
+            self._server.communicate(timeout=EXIT_S)
 
     def start(self, node: Path) -> NodeProcess:
         """Raises OSError if the node could not write its output."""
@@ -113,8 +110,8 @@ class NodeForks:
                 status, name = os.fsdecode(report).split(" ", 1)
                 self._statuses[name] = int(status)
         if self._server.poll() is not None:
-            self._errors.seek(0)
-            last_line = self._errors.read().decode(errors="replace").strip().rpartition("\n")[2]
+            _, errors = self._server.communicate(timeout=EXIT_S)
+            last_line = errors.decode(errors="replace").strip().rpartition("\n")[2]
             how = last_line[:300] or f"status {self._server.returncode}"
             raise Unavailable(f"the process that starts the nodes has ended: {how}")
         return self._statuses[node.name]

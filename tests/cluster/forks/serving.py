@@ -21,6 +21,8 @@ import sys
 import time
 from typing import NamedTuple
 
+from idunno.sandbox.containers.pidfds import pidfd_open
+
 PRELOADED = {
     "node": ("argparse", "uvloop", "idunno.node.run", "idunno.node.process", "tests.cluster.forks.children"),
     "command": (
@@ -114,7 +116,7 @@ def _fork_and_report(reports: int, *, leaves_with_caller: bool) -> None:
         return
     os.closerange(0, reports)
     os.closerange(reports + 1, reports + 64)
-    if leaves_with_caller and reports in select.select([reports, os.pidfd_open(pid)], [], [])[0]:
+    if leaves_with_caller and reports in select.select([reports, pidfd_open(pid)], [], [])[0]:
         os._exit(0)
     status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
     with contextlib.suppress(ConnectionError):
