@@ -229,7 +229,8 @@ def _parts(name: str, value: Any, inside: set[int]) -> Iterator[tuple[str, Any]]
     """A variable's value and all within it, each with its nearest name. Code and estimators are
     judged when they are written."""
     value = value.__self__ if inspect.ismethod(value) or inspect.isbuiltin(value) else value
-    is_code = isinstance(value, ModuleType | type | property) or inspect.isroutine(value)
+    is_function = inspect.isroutine(value) and not isinstance(value, partial)  # Python 3.14 counts those too
+    is_code = isinstance(value, ModuleType | type | property) or is_function
     if is_code or id(value) in inside or any(hasattr(type(value), method) for method in ("fit", "predict")):
         return
     yield name, value
