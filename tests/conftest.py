@@ -16,7 +16,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests import tiers
-from tests.needs import skip_lightgbm_without_openmp
+from tests.needs import skip_at_missing_libraries
 from tests.support.loops import run
 from tests.support.seeds import examples
 
@@ -32,7 +32,7 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 # The libraries' threads would spin while they wait for a core that another test process has. That
 # doubles the CPU time of the tests of models.
 os.environ.update(OMP_WAIT_POLICY="passive", OPENBLAS_NUM_THREADS="1")
-skip_lightgbm_without_openmp()
+skip_at_missing_libraries()
 
 # They build images, disks and environments, so they run only when named.
 collect_ignore = ["containers", "deploy", "machines", "releases"]

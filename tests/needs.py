@@ -5,12 +5,13 @@ from __future__ import annotations
 
 import ctypes
 import importlib.abc
+import os
 import shutil
 import sys
 
 import pytest
 
-from idunno.runtimes.trees import build
+from idunno.runtimes.trees import build, library
 
 NO_COMPILER = "there is no C compiler: `apt-get install gcc libc6-dev`"
 
@@ -25,22 +26,26 @@ def needs(program: str, package: str = "") -> pytest.MarkDecorator:
 
 HAS_COMPILER = any(map(shutil.which, build.COMPILERS))
 needs_compiler = pytest.mark.skipif(not HAS_COMPILER, reason=NO_COMPILER)
-needs_kernel = pytest.mark.skipif(not (HAS_COMPILER or build.library_path().exists()), reason=NO_COMPILER)
-"""With a compiler, a tree kernel that was not built is a failure."""
+needs_time_zones = pytest.mark.skipif(
+    not os.path.isdir("/usr/share/zoneinfo"), reason=not_installed("the time zone database", "tzdata")
+)
 
 
-def skip_lightgbm_without_openmp() -> None:
-    """LightGBM's wheel takes libgomp from the system. Without that, its import skips the test."""
+def skip_at_missing_libraries() -> None:
+    """Any test is skipped when it first uses a native library that this machine cannot have."""
+    if not (HAS_COMPILER or build.library_path().exists()):  # with a compiler, that is a failure
+        library.load = lambda: pytest.skip(NO_COMPILER)
     if sys.platform == "linux":
         sys.meta_path.insert(0, _OpenMpCheck())
 
 
 class _OpenMpCheck(importlib.abc.MetaPathFinder):
-    """It looks at a submodule, so that asking whether LightGBM is installed skips nothing."""
+    """The wheels of LightGBM and llama.cpp take libgomp from the system. It looks at submodules, so
+    that asking whether they are installed skips nothing."""
 
     def find_spec(self, name, path, target=None):
-        if name == "lightgbm.libpath":
+        if name in ("lightgbm.libpath", "xllamacpp.xllamacpp"):
             try:
                 ctypes.CDLL("libgomp.so.1")
             except OSError:
-                pytest.skip(not_installed("libgomp, which LightGBM needs,", "libgomp1"), allow_module_level=True)
+                pytest.skip(not_installed("libgomp", "libgomp1"), allow_module_level=True)

@@ -9,12 +9,13 @@ from idunno.connectors.s3.client.text_parts import _Records
 from idunno.models.kinds.newer_syntax import _F_STRING
 from idunno.runner.signatures.example import _TWO_RECORDS
 from idunno.runtimes.web.container.response_heads import _HEADS
+from tests.needs import not_installed
 
 PYTHON = "/usr/bin/python3.11"
 RECORDS = _Records(None, [], ",", 1)
 
 
-@pytest.mark.skipif(not os.path.exists(PYTHON), reason=f"there is no {PYTHON}")
+@pytest.mark.skipif(not os.path.exists(PYTHON), reason=not_installed("Debian 12's Python", "python3.11"))
 @pytest.mark.parametrize(
     ("pattern", "text"),
     [

@@ -301,7 +301,7 @@ def test_durations_and_times() -> None:
 
 @pytest.fixture
 def in_berlin(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    monkeypatch.setenv("TZ", "Europe/Berlin")
+    monkeypatch.setenv("TZ", "CET-1CEST,M3.5.0,M10.5.0/3")  # a slim image has no names of zones
     time.tzset()
     yield
     monkeypatch.undo()

@@ -21,6 +21,7 @@ from idunno.client.tables.result_table import ResultTable
 from idunno.formats import writers
 from idunno.models import results
 from idunno.models.results import Block
+from tests.needs import needs_time_zones
 from tests.unit.client.tables.blocks import arrow, keeping, kept, of_arrays, of_json, written
 
 
@@ -115,6 +116,7 @@ def test_kept_text_becomes_numbers_only_without_loss(cells, kind):
     assert [row[0] for row in csv_rows(written("csv", *blocks)[0])[1:]] == cells
 
 
+@needs_time_zones
 def test_kept_columns_keep_their_types_in_every_format():
     day = datetime.datetime(2025, 1, 31, 12)
     columns = {

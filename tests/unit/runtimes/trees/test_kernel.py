@@ -13,11 +13,8 @@ from idunno.runtimes.trees import fallback, kernel
 from idunno.runtimes.trees.ensemble import Ensemble
 from idunno.runtimes.trees.kernel import Kernel, variants
 from idunno.runtimes.trees.layout import lay_out
-from tests.needs import needs_kernel
 from tests.support.seeds import seeds
 from tests.unit.runtimes.trees.generated import assert_same_bits, case, expected_scores, grown, kernels, symmetric
-
-pytestmark = needs_kernel
 
 
 @pytest.mark.parametrize("seed", seeds(320))
