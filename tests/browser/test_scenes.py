@@ -29,6 +29,16 @@ def show(page, node, scene, view="now"):
     page.open(f"{node.url}/?{scene}#/{view}")
 
 
+def test_with_two_nodes_dead_it_advises_their_restart_and_not_their_removal(page, node):
+    show(page, node, "two-dead")
+    assert (page.text(".issue h2 + p"), page.text(".issue h2 + p code")) == ("Run up.", "up")
+    page.go("machines")
+    page.shows("60 blocks lack a copy. To restore them, restart n2, n4. idunno repair", ".copies")
+    page.shows("40 copies unreachable", "tbody")
+    assert "idunno remove" not in page.text("main")  # users copy commands without reading
+
+
+@pytest.mark.lengthy
 def test_each_view_of_each_scene_fits_a_desk_and_a_phone(page, node):
     headings = {}
     for scene in sorted(SCENES.keys() - {"markup"}):
@@ -47,13 +57,6 @@ def test_each_view_of_each_scene_fits_a_desk_and_a_phone(page, node):
             page.shows("card of n", ".details")
             for text in ("version 3", "version 1 (8.6 GB)", "(loaded)", "79 GB of 86 GB", "93 %"):
                 page.shows(text, ".gpus")
-        if scene == "two-dead":
-            page.go("now")
-            assert (page.text(".issue h2 + p"), page.text(".issue h2 + p code")) == ("Run up.", "up")
-            page.go("machines")
-            page.shows("60 blocks lack a copy. To restore them, restart n2, n4. idunno repair", ".copies")
-            page.shows("40 copies unreachable", "tbody")
-            assert "idunno remove" not in page.text("main")  # users copy commands without reading
     assert [headings["calm", view] for view in VIEWS] == [
         *("Nothing needs attention.", "5 machines", "3 models", "2 jobs running", "Recent requests"),
         "1 run in progress",

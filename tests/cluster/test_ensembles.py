@@ -66,6 +66,7 @@ def labelled(client, name, **options):
     return {"request": client.predict(name, TABLE.to_dict("records"), **options).row_ids, "label": LABELS.tolist()}
 
 
+@pytest.mark.lengthy
 def test_a_mean_equals_scikit_learn_as_rows_and_as_tensors(cluster, models):
     table, found = cluster.client.predict("soft", TABLE).to_pandas(), tensors(cluster, "soft")
     assert list(table.label) == list(found["label"]) == list(models["soft"].predict(TABLE))

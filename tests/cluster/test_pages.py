@@ -75,6 +75,7 @@ def test_the_streaming_guide_prints_what_it_shows(
     assert capsys.readouterr().out == "TO BE "
 
 
+@pytest.mark.lengthy
 def test_the_dataset_guide_scores_each_day_once(cluster, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     for name in ("IDUNNO_CLUSTER", "IDUNNO_HOME"):

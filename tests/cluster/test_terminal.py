@@ -1,8 +1,7 @@
 # Every command on a pseudo-terminal, narrow and wide, on an empty and on a busy cluster. Tables,
 # progress bars, questions and the shell have code that never runs on a pipe.
 #
-# BUSY runs once for each width, and EMPTY too with IDUNNO_LONG. So they undo what they change, or
-# use names with {unique}.
+# EMPTY and BUSY share some steps, which undo what they change, or use names with {unique}.
 from __future__ import annotations
 
 import re
@@ -16,9 +15,7 @@ from idunno.cli.common import shell
 from idunno.cli.root import cli
 from tests.cluster.harness import Cluster
 from tests.cluster.terminal import Terminals, screen_of
-from tests.support.seeds import cases
 
-WIDTHS = (80, 200)
 PROMPT = r"idunno>\Z"
 
 
@@ -361,19 +358,16 @@ def check(terminals, step, width, values):
 
 
 @pytest.mark.cluster
-def test_every_command_on_a_terminal(tmp_path):
+@pytest.mark.parametrize("width", [80, pytest.param(200, marks=pytest.mark.lengthy)])
+def test_every_command_on_a_terminal(tmp_path, width):
     for name, text in FILES.items():
         (tmp_path / name).write_text(text)
     cluster = Cluster(2)
     values = {"port": cluster.port, "spare_port": cluster.port + 2, "node": cluster.directory / "n1"}
     (tmp_path / "lake").mkdir()
     values["lake"] = f"file://{tmp_path}/lake/"
-    phases = ("empty", EMPTY, cases(WIDTHS[:1], WIDTHS[1:])), ("fill", FILL, [80]), ("busy", BUSY, WIDTHS)
     with Terminals(tmp_path, cluster.environment()) as terminals, cluster:
-        for phase, steps, widths in phases:
-            for width in widths:
-                values["unique"] = f"{phase}{width}"
-                for step in steps:
-                    check(terminals, step, width, values)
-        for step in END:
-            check(terminals, step, 80, values)
+        for phase, steps in (("empty", EMPTY), ("fill", FILL), ("busy", [*BUSY, *END])):
+            values["unique"] = f"{phase}{width}"
+            for step in steps:
+                check(terminals, step, width, values)

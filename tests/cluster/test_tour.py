@@ -121,6 +121,7 @@ def user(tmp_path):
         yield User(tmp_path, stack)
 
 
+@pytest.mark.lengthy
 def test_the_tour_shows_what_its_page_does(user):
     run_introducer, run_process = map(str.strip, blocks(PAGE, "Start three nodes", "bash"))
     first = user.start(f"{run_introducer} introducer 127.0.0.1:{user.port}").ready()
@@ -178,6 +179,7 @@ def two_machines(user):
     return here, there
 
 
+@pytest.mark.lengthy
 def test_the_printed_commands_lead_from_the_default_address_to_a_second_machine(user, two_machines):
     here, there = two_machines
     on_loopback = user.start(f"{here} scripts/run_introducer").ready()

@@ -14,7 +14,6 @@ from tests.integration.features.notify.servers import serving
 from tests.support.tunnels import server
 from tests.support.tunnels.client import WebSocket, checksum, upload
 
-pytestmark = pytest.mark.core
 LINUX_6_1 = """#define _GNU_SOURCE
 #include <dlfcn.h>
 enum { CREATE_RULESET = 444, ASK_VERSION = 1, LANDLOCK_OF_6_1 = 2 };
@@ -55,6 +54,7 @@ def test_websockets_and_large_uploads_need_only_the_documented_port(python311):
                 assert socket.file.read(4) == b"ping"
 
 
+@pytest.mark.core
 def test_an_older_kernel_offers_a_container_which_gets_only_its_port(web, tmp_path):
     run("cc", "-shared", "-fPIC", "-xc", "-", "-o", tmp_path / "kernel.so", input=LINUX_6_1)
     with machines("ml-a", "laptop") as (a, laptop), ExitStack() as stack:

@@ -52,6 +52,7 @@ def test_an_unknown_name_is_refused_with_the_choices(words, choice):
         main(words)
 
 
+@pytest.mark.lengthy
 @pytest.mark.slow
 def test_every_benchmark_imports():
     """In another process, because some set variables or limits as they are imported."""

@@ -31,7 +31,8 @@ def churn(located):
     return table.assign(id=[f"{row:05d}" for row in range(6000)]), model.predict_proba(table)[:, 1]
 
 
-@pytest.mark.parametrize("suffix", [*SUFFIXES, "csv.gz", "snappy"])
+@pytest.mark.sampled_in_ci
+@pytest.mark.parametrize("suffix", [*SUFFIXES, "snappy", "csv.gz"])
 def test_hive_folders_in_splits_equal_the_library(lake, churn, suffix):
     table, expected = churn
     for day, rows in table.groupby("day"):

@@ -167,7 +167,13 @@ def assert_scored(rows, scores, model):
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("IDUNNO_NIGHTS", "1"))))
 @pytest.mark.parametrize(
-    ("kind", "format"), [("parquet", "parquet"), ("csv", "parquet"), ("jsonl", "delta"), ("delta", "delta")]
+    ("kind", "format"),
+    [
+        pytest.param("parquet", "parquet", marks=pytest.mark.lengthy),
+        ("csv", "parquet"),
+        pytest.param("jsonl", "delta", marks=pytest.mark.lengthy),
+        ("delta", "delta"),
+    ],
 )
 def test_thirty_nights(lake, model, kind, format, seed):
     source = (Table if kind == "delta" else Files)(lake.input, kind, f"{kind} {seed}")

@@ -62,6 +62,7 @@ def test_the_messages_lead_to_a_cluster_behind_firewalls():
         await_no_faults(b, "nodes", "links", "gateway links")
 
 
+@pytest.mark.lengthy
 def test_doctor_leads_from_a_blocked_gateway_port_to_working_links():
     with machines("ml-a", "ml-b") as (a, b):
         form_cluster(a, b)
@@ -109,6 +110,7 @@ def test_the_messages_lead_a_laptop_to_its_first_requests():
             assert json.loads(laptop.run(f"{request} -H '{header}'"))["outputs"] == expected
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("has_ipv6", [False, True])
 def test_host_names_make_a_cluster_that_stores_files(has_ipv6):
     with machines("ml-a", "ml-b") as (a, b):

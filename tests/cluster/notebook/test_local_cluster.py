@@ -70,6 +70,7 @@ def test_ctrl_c_during_the_start_leaves_nothing(leftovers):
     assert leftovers() == []
 
 
+@pytest.mark.lengthy
 def test_the_example_notebook_runs_and_a_killed_kernel_leaves_nothing(leftovers, tmp_path, monkeypatch):
     monkeypatch.setenv("IPYTHONDIR", str(tmp_path))
     notebook = nbformat.read(Path(__file__).parents[3] / "examples" / "churn.ipynb", 4)

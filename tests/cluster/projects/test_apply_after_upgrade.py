@@ -6,7 +6,7 @@ import pytest
 
 from tests.cluster.membership.old_releases import PREVIOUS_COMMIT, Mixed, old_release
 
-pytestmark = [pytest.mark.cluster, pytest.mark.lengthy]
+pytestmark = pytest.mark.cluster
 
 
 def test_only_a_change_of_the_app_is_deployed(tmp_path):

@@ -32,6 +32,7 @@ def cluster():
         yield cluster
 
 
+@pytest.mark.sampled_in_ci
 @pytest.mark.parametrize(
     ("name", "file", "code", "shown"),
     [

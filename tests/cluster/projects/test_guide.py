@@ -17,6 +17,7 @@ pytestmark = pytest.mark.cluster
 SECTIONS = ("Try it", "Deploy it", "Score a table", "Read its log", "Deploy from Python or a file")
 
 
+@pytest.mark.lengthy
 def test_the_example_project_answers_as_its_own_model(tmp_path, monkeypatch):
     monkeypatch.chdir(shutil.copytree(TOP / "examples/churn-api", tmp_path / "churn-api"))
     Path("requirements.txt").write_text("")  # the node's own packages, so that no index is asked

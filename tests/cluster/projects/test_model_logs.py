@@ -133,6 +133,7 @@ def test_try_suggests_each_command_on_a_line_of_its_own(cluster, tmp_path):
         cluster.command("try", str(tmp_path))
 
 
+@pytest.mark.lengthy
 def test_try_keeps_its_packages_and_runs_the_edited_code(cluster, talker, tmp_path_factory, monkeypatch):
     package = wheel(tmp_path_factory.mktemp("index"), "scaler", "1.2")
     for name, value in {"CONFIG_FILE": os.devnull, "NO_INDEX": "1", "FIND_LINKS": str(package.parent)}.items():

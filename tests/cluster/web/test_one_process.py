@@ -86,6 +86,7 @@ def deploy(client, name, project, **options):
     return info.one_process, len(info.workers), is_warned
 
 
+@pytest.mark.lengthy
 def test_requests_and_all_kinds_of_job_reach_the_same_process(cluster, client, project, tmp_path):
     assert deploy(client, "shop", project, route="/predict") == (True, 1, False)
     assert cluster.json("models", "shop")["one_process"]

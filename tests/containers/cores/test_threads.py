@@ -36,7 +36,6 @@ APPS = {
 }
 
 
-@pytest.mark.core
 @pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="it needs two cores")
 def test_only_a_stateless_app_without_own_variables_is_restarted_and_no_request_fails(tmp_path):
     cluster, address = Cluster(1), f"127.0.0.1:{free_ports(1)}"

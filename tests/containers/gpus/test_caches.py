@@ -31,7 +31,6 @@ def folders(machine: Machine, name: str) -> list[Path]:
     return list(machine.path(f"{CLUSTER}/n1/containers/caches").glob(f"{name}.*"))
 
 
-@pytest.mark.core
 def test_a_cache_outlasts_versions_but_not_its_setting_or_deployment(machine):
     machine.idunno("config", "app", "--cache-dir", f"{WEIGHTS}/", "--cache-dir", "/etc/compiled")
     deploy(machine, "app", "--device", "gpu")

@@ -43,7 +43,6 @@ def changed_cdi_file(machine):
         path.write_text(yaml.safe_dump(specification(2)))
 
 
-@pytest.mark.core
 def test_the_driver_starts_in_a_container_on_each_card(machine):
     for number, finding in enumerate(found := findings(machine)):
         assert finding["level"] == "ok", finding

@@ -97,7 +97,6 @@ def test_a_link_reaches_nothing_but_its_target(site, team):
         assert "can't connect" in from_page(f"http://{address}/")
 
 
-@pytest.mark.core
 def test_two_ci_runs_overlap(site, team):
     commits = ("second", "third")
     with team.load(), ThreadPoolExecutor() as runners:

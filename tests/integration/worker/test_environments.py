@@ -87,6 +87,7 @@ async def test_a_wrong_hash_is_refused_also_beside_lines_without_one(tmp_path, i
     assert not store.named
 
 
+@pytest.mark.sampled_in_ci
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "preferences", "chosen"),

@@ -88,6 +88,7 @@ def short_rates(workers: int, first: str, delay_s: float, batch_size: int, ordin
     return site.world.run(story)
 
 
+@pytest.mark.sampled_in_ci
 @pytest.mark.parametrize(
     "case",
     cases(

@@ -21,6 +21,7 @@ def cluster():
         yield cluster
 
 
+@pytest.mark.sampled_in_ci
 @pytest.mark.parametrize(
     "name", [pytest.param(name, marks=pytest.mark.smoke if name in IN_DEFAULT_RUN else ()) for name in APPS]
 )

@@ -149,6 +149,7 @@ async def written(transport):
             await asyncio.sleep(0)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("address", ADDRESSES)
 @pytest.mark.parametrize("protocol", ["", GRPC, MLFLOW + OWN, WEB_APP + OWN, *PROTOCOLS])
 @pytest.mark.real_time

@@ -223,6 +223,7 @@ async def test_on_a_crowded_machine_the_first_batch_starts_the_gateway() -> None
     await w.process.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reason", ["an idle core", "a batch", "a restart"])
 async def test_on_a_busy_machine_the_gateway_starts_only_for_a_reason(reason) -> None:
     is_idle = asyncio.Event()
