@@ -14,6 +14,7 @@ from typing import BinaryIO, Final, NamedTuple, Protocol, Self
 
 from idunno.base.errors import Unavailable
 from idunno.base.ids import without_login
+from idunno.base.memory_files import memory_file
 from idunno.node.directory.holder import signal_holder
 from idunno.node.directory.identity import running_pid
 
@@ -70,13 +71,15 @@ class NodeForks:
     def __init__(self, directory: Path) -> None:
         self._statuses: dict[str, int | None] = {}
         self._requests, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        # In memory, because the disk may be full.
+        self._errors = open(memory_file("fork-server"), "w+b")  # noqa: SIM115 - `__exit__` closes it
         with theirs:
             self._server = subprocess.Popen(
                 # With a node's options, its command line has room for that of a node.
                 [sys.executable, "-m", FORK_SERVER, *arguments_of(directory)],
                 stdin=theirs.fileno(),
                 stdout=subprocess.DEVNULL,
-                stderr=subprocess.PIPE,  # a file would fail on a full disk
+                stderr=self._errors,
                 start_new_session=True,
                 cwd="/",
                 env=without_login(),
@@ -89,8 +92,9 @@ class NodeForks:
         if not self._statuses:
             self._server.kill()
         self._requests.close()
+        self._errors.close()
         with suppress(subprocess.TimeoutExpired):
-            self._server.communicate(timeout=EXIT_S)
+            self._server.wait(EXIT_S)
 
     def start(self, node: Path) -> NodeProcess:
         """Raises OSError if the node could not write its output."""
@@ -110,8 +114,8 @@ class NodeForks:
                 status, name = os.fsdecode(report).split(" ", 1)
                 self._statuses[name] = int(status)
         if self._server.poll() is not None:
-            _, errors = self._server.communicate(timeout=EXIT_S)
-            last_line = errors.decode(errors="replace").strip().rpartition("\n")[2]
+            self._errors.seek(0)
+            last_line = self._errors.read().decode(errors="replace").strip().rpartition("\n")[2]
             how = last_line[:300] or f"status {self._server.returncode}"
             raise Unavailable(f"the process that starts the nodes has ended: {how}")
         return self._statuses[node.name]
