@@ -16,7 +16,7 @@ import threading
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
-from functools import partial
+from functools import partial, partialmethod
 from itertools import islice
 from logging import Logger
 from pathlib import Path
@@ -229,7 +229,7 @@ def _parts(name: str, value: Any, inside: set[int]) -> Iterator[tuple[str, Any]]
     """A variable's value and all within it, each with its nearest name. Code and estimators are
     judged when they are written."""
     value = value.__self__ if inspect.ismethod(value) or inspect.isbuiltin(value) else value
-    is_function = inspect.isroutine(value) and not isinstance(value, partial)  # Python 3.14 counts those too
+    is_function = inspect.isroutine(value) and not isinstance(value, partial | partialmethod)  # these hold data
     is_code = isinstance(value, ModuleType | type | property) or is_function
     if is_code or id(value) in inside or any(hasattr(type(value), method) for method in ("fit", "predict")):
         return
@@ -241,8 +241,8 @@ def _parts(name: str, value: Any, inside: set[int]) -> Iterator[tuple[str, Any]]
         members = ((name, member) for member in value)
     elif is_array(value):
         members = ((name, member) for member in np.asarray(value).flat)
-    elif isinstance(value, partial):
-        members = [(name, value.args), *value.keywords.items()]
+    elif isinstance(value, partial | partialmethod):
+        members = [(name, value.func), (name, value.args), *value.keywords.items()]
     else:  # a logger is saved as its name
         members = () if isinstance(value, Logger) or is_table(value) else getattr(value, "__dict__", {}).items()
     for key, member in members:

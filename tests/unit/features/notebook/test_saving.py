@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import threading
-from functools import cache, partial
+from functools import cache, partial, partialmethod
 from importlib import metadata
 from types import ModuleType
 
@@ -25,6 +25,7 @@ from idunno.models.requirements import are_installed, read_requirements
 X = pd.DataFrame({"size": np.arange(20) / 7, "who": pd.Categorical([f"MARKER{n % 3}" for n in range(20)])})
 SIZES, PRICES, LONG = X["size"], pd.DataFrame({"price": [1]}), list(range(5000))
 SETTINGS, URL, LOCK = {"db": {"password": "x"}}, "postgresql://me:x@db/shop", threading.Lock()
+LOOKUP, METHOD = partial(SETTINGS.get, "db"), partialmethod(print, URL)
 packages = cache(Packages)
 
 
@@ -54,6 +55,8 @@ def importing(table):
         (lambda table: sizes(table, X), "uses X, which holds data of the example"),
         (lambda table, column=SIZES: sizes(table), "uses column, which holds data of the example"),
         (partial(sizes, unused=X[::-1]), "FunctionTransformer.func holds data of the example"),
+        (lambda table, get=LOOKUP: sizes(table), "uses get, which holds what looks like a secret"),
+        (lambda table, step=METHOD: sizes(table), "uses step, which holds what looks like a secret"),
         (lambda table: sizes(table, PRICES), "uses PRICES, which holds a table"),
         (lambda table: sizes(table, LONG), "uses LONG, which holds more than 2,000 values"),
         (lambda table: sizes(table, SETTINGS), "uses SETTINGS, which holds what looks like a secret"),
