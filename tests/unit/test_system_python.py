@@ -11,11 +11,11 @@ from idunno.runner.signatures.example import _TWO_RECORDS
 from idunno.runtimes.web.container.response_heads import _HEADS
 from tests.needs import not_installed
 
-PYTHON = "/usr/bin/python3.11"
+PYTHON = "/usr/bin/python3"
 RECORDS = _Records(None, [], ",", 1)
 
 
-@pytest.mark.skipif(not os.path.exists(PYTHON), reason=not_installed("Debian 12's Python", "python3.11"))
+@pytest.mark.skipif(not os.path.exists(PYTHON), reason=not_installed("the system's Python", "python3"))
 @pytest.mark.parametrize(
     ("pattern", "text"),
     [
