@@ -19,6 +19,8 @@ SYSTEM: Final = (
     *("/proc/cpuinfo", "/proc/meminfo", "/proc/stat", "/proc/version", "/proc/sys/vm"),
     *("/sys/devices", "/sys/bus/pci", "/sys/fs/cgroup", "/dev/urandom", "/dev/random", "/dev/zero"),
 )
+OF_CONDA: Final = ("share/zoneinfo", "ssl/cacert.pem")
+"""Its Python has its own time zones and CA certificates. httpx reads those even without a network."""
 SITES: Final = ("site-packages", "dist-packages")
 
 
@@ -36,7 +38,7 @@ def node_python(library_path: str = "") -> NodePython:
     path = list(dict.fromkeys(os.path.abspath(entry) for entry in entries if entry))
     libraries = [os.path.join(prefix, name) for prefix in (sys.base_prefix, sys.prefix) for name in ("lib", "lib64")]
     read = [*SYSTEM, *libraries, os.path.dirname(idunno.__file__), *filter(os.path.isabs, library_path.split(":"))]
-    read.append(os.path.join(sys.base_prefix, "share", "zoneinfo"))  # conda's Python has its own time zones
+    read += (os.path.join(sys.base_prefix, name) for name in OF_CONDA)
     listed = []
     for entry in map(Path, path):
         if entry.name in SITES or not entry.is_dir() or any(entry.is_relative_to(one) for one in libraries):

@@ -58,7 +58,7 @@ async def test_only_plain_tcp_connections_to_a_granted_port_are_added(tmp_path, 
             *node.values(),
             f"socket.socket(socket.AF_INET6).connect(('::ffff:127.0.0.1', {there[1]}))",
             "socket.socket(type=socket.SOCK_DGRAM)",
-            "socket.socket(proto=socket.IPPROTO_MPTCP)",
+            "socket.socket(proto=262)",  # IPPROTO_MPTCP, which conda's Python lacks
             "socket.socket(proto=socket.IPPROTO_SCTP)",
             f"socket.socket().sendto(b'x', socket.MSG_FASTOPEN, {there})",
             f"socket.socket().sendmsg([b'x'], [], socket.MSG_FASTOPEN, {there})",
