@@ -20,7 +20,7 @@ SYSTEM: Final = (
     *("/sys/devices", "/sys/bus/pci", "/sys/fs/cgroup", "/dev/urandom", "/dev/random", "/dev/zero"),
 )
 OF_CONDA: Final = ("share/zoneinfo", "ssl/cacert.pem")
-"""Its Python has its own time zones and CA certificates. httpx reads those even without a network."""
+"""Its Python's own time zones, and CA certificates, which httpx reads even without a network."""
 SITES: Final = ("site-packages", "dist-packages")
 
 

@@ -206,7 +206,7 @@ class ModelProcesses:
         runner: Runner | None = None
         if self.is_single or settings.volumes:
             self.drop_choice()
-        is_heir = replaces is not None and replaces is self._main
+        is_heir = replaces is not None and (replaces is self._main or self.is_single)
         is_first = is_heir or self.count == 1
         threads = self.chosen_threads or self._cores.threads_of_next(self._cores_used, is_first=is_first)
         assignment, claims = self._assignment, ExitStack()

@@ -114,10 +114,16 @@ async def test_threads_that_fail_to_load_are_not_used_after_a_crash(tmp_path):
         assert app.processes.threads == [4]
 
 
-async def test_an_app_that_gets_state_has_all_cores_at_its_next_start(tmp_path):
+@pytest.mark.parametrize("tuner_interrupts", [False, True])
+async def test_an_app_that_gets_state_has_all_cores_at_its_next_start(tmp_path, tuner_interrupts):
     async with busy_app(tmp_path) as app:
         await until(lambda: app.threads == [1] * 4 and not app.host.restarts.is_replacing)
         app.host.update(replace(app.host.assignment, has_one_process=True))
+        if tuner_interrupts:  # it then takes a process that is about to end for the main one
+            first = next(iter(app.host.processes.threads))
+            app.host.processes.idle.remove(first)
+            app.host.processes.drop_choice()
+            await app.host.end_process(first)
         while await app.host.end_idle_process():
             pass
         await app.host.restart()
