@@ -8,12 +8,14 @@ import signal
 import subprocess
 import sys
 import tempfile
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 import idunno
 from idunno.base.errors import IdunnoError
+from idunno.base.version import VERSION
 from idunno.node.directory.identity import running_pid
 from tests.cluster.harness import CACHE, TOP, Cluster, until
 
@@ -76,16 +78,20 @@ class Mixed(Cluster):
         until(lambda: running_pid(self.directory / name) is None, f"the end of {name}")
         self.start_node(name, release)
 
-        def whole() -> bool:
+        def is_whole_at(asked: str) -> bool:
             try:
-                with idunno.connect(str(self.directory / name), timeout_s=5.0) as node:
+                with idunno.connect(str(self.directory / asked), timeout_s=5.0) as node:
                     members, status = node.members(), node.status()
             except (IdunnoError, OSError):
                 return False
-            active = [member.name for member in members if member.state == "active"]
-            return len(active) == self.nodes and status.scheduler is not None and not status.recovering
+            releases = {member.name: member.version for member in members if member.state == "active"}
+            if len(releases) < self.nodes or status.scheduler is None or status.recovering:
+                return False
+            # A node is active before it has caught up and written its release to the roster.
+            return (releases[name] == VERSION) == (release == TOP)
 
-        until(whole, f"a whole cluster after the restart of {name}")
+        for asked in (name, *(other for other in self.names() if other != name)):
+            until(partial(is_whole_at, asked), f"a whole cluster at {asked} after the restart of {name}")
 
     def led_by(self, names: list[str], release: Path) -> None:
         """Restart the leader, as the release it is, until one of these leads."""
