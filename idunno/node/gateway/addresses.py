@@ -1,7 +1,8 @@
 # Collects the HTTP addresses of all nodes.
 #
-# Rule 1: each node's response is cached for a while. A node that does not respond quickly does not
-#         delay the list of members.
+# Rule 1: a node that does not respond quickly is listed without addresses.
+# Rule 2: addresses are cached for a while, but their absence is not: the node may be starting, or
+#         busy for a moment.
 from __future__ import annotations
 
 import asyncio
@@ -42,14 +43,13 @@ class HttpAddresses:
         """The members, with their addresses for HTTP."""
         now_s, shown = asyncio.get_running_loop().time(), active(members)
         self._cache = {node: entry for node, entry in self._cache.items() if node in shown and entry[1] > now_s}
-        responses, silent = await self._node.call_all(
+        responses, _ = await self._node.call_all(
             (node for node in shown if node not in self._cache and node != self._node.id),
             HTTP_ADDRESSES,
             Empty(),
             timeout_s=TIMEOUT_S,
         )
-        self._cache |= {node: (response, now_s + KEPT_S) for node, response in responses.items()}
-        self._cache |= dict.fromkeys(silent, (Addresses([]), now_s + KEPT_S))
+        self._cache |= {node: (found, now_s + KEPT_S) for node, found in responses.items() if found != Addresses([])}
         if self._node.id in shown:
             self._cache[self._node.id] = self._mine(), 0.0
         return [
