@@ -15,6 +15,7 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from ssl import SSLContext
 from typing import Final
 
 from idunno.base.malloc import give_back_free_memory, give_back_large_blocks
@@ -106,7 +107,7 @@ class Process:
         self._servers: list[HttpServer] = []
         self._host_names = HostNames()
         self._tasks = Tasks(self.fail)
-        self._listen = Listen("", [])
+        self._listen, self._has_routes = Listen("", []), asyncio.Event()
         self._domain = DomainServers(self._host_names, self._new_server, self._tasks)
 
     def listen(self, listen: Listen, sockets: Sequence[socket.socket]) -> None:
@@ -121,7 +122,12 @@ class Process:
                 )
             http = self._new_server(address)
             self._servers.append(http)
-            self._tasks.begin(http.listen(listener, tls), "listening")
+            self._tasks.begin(self._accept_clients(http, listener, tls), "listening")
+
+    async def _accept_clients(self, http: HttpServer, listener: socket.socket, tls: SSLContext | None) -> None:
+        if self._listen.routes_follow:
+            await self._has_routes.wait()
+        await http.listen(listener, tls)
 
     def serve_domain(self, state: ServeDomain, sockets: Sequence[socket.socket]) -> None:
         self._domain.change(state, sockets)
@@ -194,6 +200,7 @@ class Process:
         self.dispatcher.inbound.retain_nodes(routes.nodes)
         self.dispatcher.outbound.retain_nodes(routes.nodes)
         self._change_host_names(routes)
+        self._has_routes.set()
 
     def _change_host_names(self, routes: Routes) -> None:
         has_other_hosts = self._host_names.assign(routes.hosts, routes.former_hosts)

@@ -43,6 +43,8 @@ class Listen(msgspec.Struct, frozen=True, tag="listen"):
     """Host and port for other gateways that do not use the node's port; 0: any free port."""
     own_names: list[str] = []
     """All host names of this node, including `hosts`. None of them leads to a web app."""
+    routes_follow: bool = False
+    """The node has caught up. Clients wait for the first Routes, instead of getting 503."""
 
 
 class Address(msgspec.Struct, frozen=True):

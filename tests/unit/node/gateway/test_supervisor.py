@@ -117,7 +117,7 @@ async def test_each_new_gateway_is_told_everything(monkeypatch: pytest.MonkeyPat
     async with world(monkeypatch) as w:
         channel = w.load()
         for _ in range(2):
-            assert await next_kind(w, Listen) == Listen("n1", [])
+            assert await next_kind(w, Listen) == Listen("n1", [], routes_follow=True)
             routes = await next_kind(w, Routes)
             assert [(route.model, route.version, route.state) for route in routes.changed] == [("m", 1, "deployed")]
             assert await next_kind(w, ChannelOpened) == ChannelOpened(channel.number, "m", 1)
