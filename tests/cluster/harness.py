@@ -29,7 +29,7 @@ from idunno.cli.common.running import run
 from idunno.cli.root import cli
 from idunno.node.admin import up_and_down
 from idunno.node.admin.background import open_output, spawn
-from idunno.node.directory.config import change_setting
+from idunno.node.directory.config import change_setting, load_config
 from idunno.node.directory.holder import find_holder
 from idunno.node.directory.identity import BOOT_FILE, running_pid
 from idunno.sandbox.containers.podman import remove_all
@@ -110,6 +110,19 @@ def until(condition: Callable[[], T | None], what: str, *, timeout_s: float = 30
             return found
         assert time.monotonic() < end, f"after {timeout_s} s still waiting for {what}"
         time.sleep(min(0.25, 0.05 + (time.monotonic() - began) / 5))  # each look takes time of the nodes
+
+
+def stored_files(*folders: Path) -> Iterator[tuple[Path, bytes]]:
+    """All files below these, each with its content. A running node may remove some meanwhile."""
+    for top in folders:
+        for folder, _, names in os.walk(top):
+            for path in filter(Path.is_file, (Path(folder, name) for name in names)):
+                with contextlib.suppress(FileNotFoundError):
+                    yield path, path.read_bytes()
+
+
+def files_with(text: str, *folders: Path) -> list[Path]:
+    return [path for path, content in stored_files(*folders) if text.encode() in content]
 
 
 def fork_node(
@@ -284,6 +297,10 @@ class Cluster:
             return holder is None or holder.pid not in (None, pid)
 
         until(has_ended, f"the end of {name}")
+
+    def until_ports_are_free(self, name: str) -> None:
+        """The gateway of a killed node holds its HTTP ports a moment longer."""
+        until(lambda: up_and_down.port_problem(load_config(self.directory / name)) is None, f"the ports of {name}")
 
     def living(self) -> list[str]:
         return [name for name in self.names() if running_pid(self.directory / name) is not None]

@@ -86,6 +86,7 @@ class Team:
         self.cluster.command("snapshot", *options, "--with-files")
         for name in self.cluster.living():
             self.cluster.kill(name)
+            self.cluster.until_ports_are_free(name)
         new = Cluster(3)
         new.port = self.cluster.port
         self.start(new)

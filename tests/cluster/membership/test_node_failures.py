@@ -149,6 +149,7 @@ def test_three_of_five_dead_writing_waits_with_a_reason_and_goes_on_when_one_ret
         assert not status["healthy"]
         assert "no quorum: 2 of 5" in status["why"], status["why"]
         cluster.up()  # starts what does not run
+        until(lambda: {row["state"] for row in cluster.json("assignments")} == {"active"}, "all nodes in the roster")
         cluster.json("get", "before", str(tmp_path / "back"))
         assert (tmp_path / "back").read_bytes() == b"x" * 10_000
         assert json.loads(json.dumps(cluster.json("put", str(tmp_path / "file"), "after")))["copies"] >= 4

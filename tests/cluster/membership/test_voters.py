@@ -15,7 +15,7 @@ import pytest
 
 from idunno.node.directory.identity import running_pid
 from tests.cluster import forks
-from tests.cluster.harness import Cluster, CommandFailed, fork_node, until
+from tests.cluster.harness import Cluster, CommandFailed, fork_node, listens, until
 
 pytestmark = pytest.mark.cluster
 
@@ -67,7 +67,7 @@ class Grown:
     def start(self, name: str) -> None:
         where = self.directory / name
         self.run(name)
-        until(lambda: running_pid(where) is not None and (where / "node.sock").exists(), f"the start of {name}")
+        until(lambda: running_pid(where) is not None and listens(where), f"the start of {name}")
 
     def kill(self, name: str) -> None:
         process = self.processes.pop(name)
@@ -129,7 +129,7 @@ def test_one_voter_becomes_three_and_five_and_outlives_the_first_node(grown: Gro
     grown.until_voters("n3", "n2", "n3", "n4", "n5", "n6")  # in the place of the silent one
     gone = grown.json("n3", "remove", "n1")
     assert "no longer works" in gone["text"]
-    assert "n1" not in {row["name"] for row in grown.json("n4", "members")}
+    until(lambda: "n1" not in {row["name"] for row in grown.json("n4", "members")}, "the removal at n4")
     assert grown.run("n1").wait(timeout=30) != 0  # the others tell it that it was removed
     with pytest.raises(CommandFailed):
         grown.json("n1", "put", str(grown.directory / "in"), "from-outside", timeout_s=5.0)
@@ -190,8 +190,9 @@ def test_a_node_that_was_away_while_the_log_was_cut_comes_back_and_has_everythin
         until(lambda: grown.json("n3", "status")["applied"] >= grown.json("n1", "status")["commit"], "n3 to catch up")
         for name in ("n1", "n2"):
             grown.kill(name)
-        small = (grown.directory / "n3" / "small" / "0000000001.seg").read_bytes()
-        assert all(b"content %d, turn %d" % (number, turn) in small for number in range(40) for turn in range(4))
+        small = grown.directory / "n3" / "small" / "0000000001.seg"
+        contents = [b"content %d, turn %d" % (number, turn) for number in range(40) for turn in range(4)]
+        until(lambda: all(content in small.read_bytes() for content in contents), "n3 to write what it has applied")
         grown.start("n2")
         for number in (0, 39):
             assert grown.get("n3", f"small/{number}") == b"content %d, turn 3" % number

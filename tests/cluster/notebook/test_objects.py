@@ -19,7 +19,7 @@ from idunno.models.examples import example_or_path
 from idunno.models.kinds import find_model
 from idunno.scheduler.api.calls import DEPLOY, LOAD, DeployModel, LoadModel
 from idunno.scheduler.api.example_check import CHECK_EXAMPLE, ExampleStep
-from tests.cluster.harness import Cluster, until
+from tests.cluster.harness import Cluster, files_with, until
 from tests.cluster.terminal import Terminals
 from tests.cluster.users import log_in
 from tests.support.python_models import write
@@ -95,7 +95,7 @@ def test_only_a_version_with_the_expected_outputs_serves_and_its_rows_are_stored
                 deploy("QYMARKER crash" if options else "QYMARKER", 9, **options)
             assert client.predict("lengths", ["a"]).version == 2
         assert deploy("QYMARKER", 8).replay.rows == 3
-    assert [path for path in cluster.directory.rglob("*") if path.is_file() and b"QYMARKER" in path.read_bytes()] == []
+    assert files_with("QYMARKER", cluster.directory) == []
 
 
 def test_a_terminal_is_asked_before_a_version_that_fails_all_rows_takes_over(cluster, tmp_path):

@@ -4,6 +4,8 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
+from tests.cluster.harness import stored_files
+
 MARK = "s3cr3t"
 """In every secret. The models return theirs backwards."""
 
@@ -28,5 +30,5 @@ def under_load(request):
 
 def files_with_a_secret(folder):
     """Each with the bytes before it."""
-    parts = ((path, *path.read_bytes().partition(MARK.encode())) for path in folder.rglob("*") if path.is_file())
+    parts = ((path, *content.partition(MARK.encode())) for path, content in stored_files(folder))
     return [(path.name, before[-150:]) for path, before, found, _ in parts if found]

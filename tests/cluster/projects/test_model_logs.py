@@ -56,6 +56,7 @@ def test_only_the_owner_reads_prints_and_whole_tracebacks(cluster, ana, talker):
     log = log_with(ana, "talker", "KeyError")
     assert all(word in log for word in ("confidential", "in outer", "in inner"))
     assert log.replace("\n", "").isprintable()
+    log_with(ana, "talker", "failed request: predict")  # the gateway's line, which may come last
     assert not ana.model_logs("talker", after=ana.model_logs("talker").cursor).lines
     assert not cluster.json("grep", "confidential")["matches"]
     with log_in(cluster, "ben") as ben:

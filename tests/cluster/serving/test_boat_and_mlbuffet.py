@@ -18,8 +18,6 @@ from onnx import TensorProto, helper
 from PIL import Image
 
 from idunno.models.examples import example_or_path
-from idunno.node.admin.up_and_down import port_problem
-from idunno.node.directory.config import load_config
 from idunno.node.directory.identity import running_pid
 from tests.cluster.harness import Cluster, free_ports, until
 from tests.needs import needs
@@ -308,8 +306,7 @@ def test_mlbuffets_connection_test_needs_every_worker(cluster) -> None:
     cluster.kill(workers[0])
     status, outcomes = deal()
     assert (status, f"{workers[0]} did not acknowledge" in outcomes) == (500, True)
-    # Its gateway holds the HTTP ports a moment longer.
-    until(lambda: port_problem(load_config(cluster.directory / workers[0])) is None, "its ports")
+    cluster.until_ports_are_free(workers[0])
     cluster.up()
     until(lambda: deal()[0] == 200, "the worker's return")
 

@@ -9,7 +9,7 @@ from urllib.request import urlopen
 import pytest
 import tokenizers
 
-from tests.cluster.harness import Cluster
+from tests.cluster.harness import Cluster, files_with
 from tests.cluster.serving.support import post
 from tests.support.encoders import embedding_model
 from tests.support.samples.hub import TOKEN, Hub
@@ -59,6 +59,5 @@ def test_a_gated_model_is_deployed_applied_and_exported_and_its_token_is_kept_no
             assert "a new version from hf:org/tiny" in cluster.look("apply", str(file), "--dry-run")
             assert "model.safetensors" not in hub.asked_for()
 
-            for path in (*cluster.directory.rglob("*"), *tmp_path.rglob("*")):
-                assert not path.is_file() or TOKEN.encode() not in path.read_bytes(), path
+            assert files_with(TOKEN, cluster.directory, tmp_path) == []
             assert TOKEN not in said

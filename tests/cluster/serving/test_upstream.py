@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 import idunno
 from idunno.base.errors import ModelFailed, PermissionDenied
-from tests.cluster.harness import Cluster
+from tests.cluster.harness import Cluster, files_with
 from tests.cluster.serving.support import post
 from tests.support.samples.openai_servers import Server, chunk, event
 
@@ -69,8 +69,7 @@ def test_a_node_without_the_key_says_so_and_forwards(setting):
     assert "X-Mine" not in server.seen[-1][1]
     server.respond = None
     assert [one["text"] for one in admin.predict("llm", ["hi", "ho"]).outputs] == ["from a"] * 2
-    stored = (path for path in cluster.directory.rglob("*") if path.is_file() and path.stat().st_size < 10**8)
-    assert [path for path in stored if KEY.encode() in path.read_bytes()] == []
+    assert files_with(KEY, cluster.directory) == []
 
 
 def test_a_job_transcribes_a_folder(setting, tmp_path):

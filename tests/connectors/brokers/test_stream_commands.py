@@ -8,7 +8,7 @@ import zipfile
 import pytest
 import redis as redis_py
 
-from tests.cluster.harness import Cluster, CommandFailed, until
+from tests.cluster.harness import Cluster, CommandFailed, stored_files, until
 from tests.connectors.brokers.support import PASSWORD, Redis
 
 pytestmark = pytest.mark.slow
@@ -74,7 +74,7 @@ def test_a_password_reaches_the_broker_and_nothing_else(tmp_path, monkeypatch):
         until(lambda: cluster.json("stream", "ls")[0]["state"] == "waiting", "a refused login")
         seen += [refused.value.error, *map(cluster.look, ("export", "status"))]
         cluster.look("dump", str(tmp_path / "dump.zip"))
-        stored = [path.read_bytes() for path in cluster.directory.rglob("*") if path.is_file()]
+        stored = [content for _, content in stored_files(cluster.directory)]
     with zipfile.ZipFile(tmp_path / "dump.zip") as dump:
         everything = [*(text.encode() for text in seen), *map(dump.read, dump.namelist()), *stored]
     assert "environ" in seen[1]

@@ -8,7 +8,7 @@ import signal
 import pytest
 
 import idunno
-from tests.cluster.harness import Cluster, CommandFailed, until
+from tests.cluster.harness import Cluster, CommandFailed, stored_files, until
 
 pytestmark = pytest.mark.cluster
 MODEL = """
@@ -51,5 +51,5 @@ def test_a_query_is_scored_into_a_table_again_and_again(postgres, db, tmp_path):
             until(lambda: not db.sessions(), "the end of the query")
         assert len(client.jobs()) == 2
 
-        stored = b"".join(path.read_bytes() for path in cluster.directory.rglob("*") if path.is_file())
+        stored = b"".join(content for _, content in stored_files(cluster.directory))
         assert b"hunter2" not in stored + repr(first).encode()
