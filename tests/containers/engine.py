@@ -21,6 +21,7 @@ CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "idunno
 BUSYBOX = "docker.io/library/busybox:latest"
 WEB = "localhost/web:latest"
 SMALL_PYTHON = "localhost/small-python:latest"
+SMALL_FLASK = "localhost/small-flask:latest"
 COMMAND_S = 600
 
 # These also work on a machine without systemd or the right to raise limits.
@@ -139,6 +140,17 @@ COPY --from=0 /small /
 RUN ln -s python /usr/local/bin/python3
 """
     return _cached(SMALL_PYTHON, lambda cache: cache.build(SMALL_PYTHON, dockerfile))
+
+
+def small_flask_image() -> str:
+    """The small Python with Flask."""
+    dockerfile = f"""FROM {python_image()}
+RUN pip install --no-cache-dir --ignore-installed --root /flask flask
+FROM {small_python_image()}
+COPY --from=0 /flask /
+RUN ln -s python /usr/local/bin/python3.11
+"""
+    return _cached(SMALL_FLASK, lambda cache: cache.build(SMALL_FLASK, dockerfile))
 
 
 def web_image() -> str:

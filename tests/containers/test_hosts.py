@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.hosts.site import advice, form_cluster, machines
-from tests.containers.engine import write_files
+from tests.containers.engine import small_flask_image, write_files
 from tests.deploy.programs import run
 from tests.integration.features.notify.servers import serving
 from tests.support.tunnels import server
@@ -55,7 +55,7 @@ def test_websockets_and_large_uploads_need_only_the_documented_port(python311):
 
 
 @pytest.mark.core
-def test_an_older_kernel_offers_a_container_which_gets_only_its_port(web, tmp_path):
+def test_an_older_kernel_offers_a_container_which_gets_only_its_port(tmp_path):
     run("cc", "-shared", "-fPIC", "-xc", "-", "-o", tmp_path / "kernel.so", input=LINUX_6_1)
     with machines("ml-a", "laptop") as (a, laptop), ExitStack() as stack:
         a.variables["LD_PRELOAD"] = str(tmp_path / "kernel.so")
@@ -66,7 +66,7 @@ def test_an_older_kernel_offers_a_container_which_gets_only_its_port(web, tmp_pa
         findings = json.loads(a.run("idunno doctor --json"))["findings"]
         assert ["--container" in one["next"] for one in findings if one["check"] == "sandbox"] == [True]
 
-        dockerfile = f'FROM {web}\nCOPY . .\nEXPOSE 5000\nCMD ["flask", "run"]\n'
+        dockerfile = f'FROM {small_flask_image()}\nCOPY . .\nEXPOSE 5000\nCMD ["flask", "run"]\n'
         write_files(laptop.home / "shop", {"Dockerfile": dockerfile, "app.py": CALLER, "requirements.txt": "flask\n"})
         offered = advice(laptop.refusal(f"idunno deploy shop shop --network {granted}"), "idunno deploy")
         planned = json.loads(laptop.run(f"idunno deploy shop shop --network {granted} --dry-run --json"))

@@ -8,7 +8,7 @@ import requests
 
 import idunno
 from tests.cluster.harness import until
-from tests.containers.engine import write_files
+from tests.containers.engine import small_python_image, write_files
 
 SERVER = """
 import http.server, json, os, time, uuid
@@ -47,8 +47,8 @@ def client(cluster):
 
 
 @pytest.fixture
-def project(python311, tmp_path):
-    dockerfile = f"FROM {python311}\nCOPY server.py .\nCMD python server.py; exit $?\n"
+def project(tmp_path):
+    dockerfile = f"FROM {small_python_image()}\nCOPY server.py .\nCMD python server.py; exit $?\n"
     return write_files(tmp_path / "project", {"Dockerfile": dockerfile, "server.py": SERVER})
 
 

@@ -4,15 +4,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.containers.engine import write_files
+from tests.containers.engine import small_python_image, write_files
 from tests.support.tunnels import server
 from tests.support.tunnels.client import WebSocket, checksum, upload
 from tests.support.tunnels.ports import ports_of
 
 
 @pytest.mark.core
-def test_tunnels_work_until_their_key_or_process_ends(cluster, python311, tmp_path):
-    dockerfile = f"FROM {python311}\nCOPY server.py .\nCMD python server.py $PORT\n"
+def test_tunnels_work_until_their_key_or_process_ends(cluster, tmp_path):
+    dockerfile = f"FROM {small_python_image()}\nCOPY server.py .\nCMD python server.py $PORT\n"
     write_files(tmp_path, {"Dockerfile": dockerfile, "server.py": Path(server.__file__).read_text()})
     cluster.command("deploy", "live", str(tmp_path), "--container", timeout_s=300)
     ports, key = ports_of(cluster, "live"), cluster.json("token", "new", "--http", "live")

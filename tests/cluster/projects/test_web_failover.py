@@ -57,7 +57,7 @@ def test_planned_changes_fail_no_request_and_a_kill_none_of_the_declared_route(t
         callers = [
             pool.submit(call, front["http"], path, seconds)
             for path in ("/predict", "/insert")
-            for seconds in (0.01, 0.02, 0.3) * 2
+            for seconds in (0.03, 0.06, 0.3) * 2
         ]
         try:
             await_processes(3, "1")

@@ -36,7 +36,7 @@ def query(text, *values):
             return cursor.fetchall()[0]
     finally:
         pool.put(connection)
-        time.sleep(0.02)  # so that a kill finds requests between their effect and their response
+        time.sleep(0.1)  # so that a kill finds requests between their effect and their response
 
 @app.post("/predict")
 def predict(row: dict):

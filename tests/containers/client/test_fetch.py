@@ -21,7 +21,7 @@ from idunno.base.errors import InvalidArgument, ModelFailed, PermissionDenied
 from idunno.client.fetching import warming
 from tests.cluster.harness import Cluster, free_ports, until
 from tests.cluster.users import log_in
-from tests.containers.engine import web_image_with, write_files
+from tests.containers.engine import SMALL_PYTHON, small_python_image, web_image_with, write_files
 
 APP = """
 import json, os, pathlib, threading, urllib.request
@@ -49,7 +49,7 @@ pathlib.Path("login.txt").write_text(os.environ.get("HUB_TOKEN", ""))
 # more
 ThreadingHTTPServer(("127.0.0.1", int(os.environ["PORT"])), Handler).serve_forever()
 """
-DOCKERFILE = """FROM python:3.11-slim
+DOCKERFILE = f"""FROM {SMALL_PYTHON}
 RUN mkdir -p /home/app /app && chown 1000 /home/app /app && rm /bin/sh
 ENV HOME=/home/app
 USER 1000
@@ -101,7 +101,8 @@ def hub(monkeypatch):
 
 
 @pytest.fixture
-def project(tmp_path, python311, hub, engine):
+def project(tmp_path, hub, engine):
+    small_python_image()
     yield write_files(tmp_path / "project", {"Dockerfile": DOCKERFILE, "app.py": APP})
     assert engine.podman("ps", "--all", "--quiet") == ""
 
