@@ -30,6 +30,7 @@ def await_no_faults(machine, *checks):
     until(lambda: not faults(machine, *checks), f"no faults of {checks}", timeout_s=120)
 
 
+@pytest.mark.lengthy
 def test_the_messages_lead_to_a_cluster_behind_firewalls():
     with machines("ml-a", "ml-b", "ml-c") as (a, b, c):
         init = "idunno init --dir node --name a --listen 0.0.0.0:7400"

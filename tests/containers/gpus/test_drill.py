@@ -98,7 +98,6 @@ def _score(model: str, port: int) -> int | str:
         return repr(error)
 
 
-@pytest.mark.core
 def test_a_full_machine_refuses_a_deploy_and_restarts_the_old_version_after_a_failure(engine, tmp_path):
     with gpu_machine(tmp_path, cards=1) as machine, closing(Site(machine, engine)) as site:
         start_nodes(machine, 1, cards_each=1)

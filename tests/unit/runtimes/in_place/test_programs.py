@@ -44,6 +44,6 @@ def test_short_programs_cannot_tell_that_they_are_accelerated():
 
 
 @pytest.mark.parametrize("recipe", RECIPES)
-@pytest.mark.sampled_in_ci
+@pytest.mark.lengthy
 def test_long_programs_cannot_tell_that_they_are_accelerated(recipe):
     assert compiled_share([(recipe, seed) for seed in SEEDS], rounds=5) > 0.05
