@@ -6,7 +6,7 @@ from tests.browser.chromium import PROGRAM, Chromium, Page
 from tests.needs import not_installed
 
 
-@pytest.fixture(scope="package")  # also an idle one takes CPU time
+@pytest.fixture(scope="package")  # even an idle one takes CPU time
 def browser(tmp_path_factory):
     if PROGRAM is None:
         pytest.skip(not_installed("Chromium", "chromium"))

@@ -143,7 +143,7 @@ RUN ln -s python /usr/local/bin/python3
 
 
 def small_flask_image() -> str:
-    """The small Python with Flask."""
+    """The small Python with Flask, whose command runs `python3.11`."""
     dockerfile = f"""FROM {python_image()}
 RUN pip install --no-cache-dir --ignore-installed --root /flask flask
 FROM {small_python_image()}

@@ -1,8 +1,8 @@
 # Collects the HTTP addresses of all nodes.
 #
 # Rule 1: a node that does not respond quickly is listed without addresses.
-# Rule 2: addresses are cached for a while, but their absence is not: the node may be starting, or
-#         busy for a moment.
+# Rule 2: each node's response is cached for a while. A failed call is not: the node may be
+#         starting, or busy for a moment.
 from __future__ import annotations
 
 import asyncio
@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from idunno.base.errors import NotReady
 from idunno.base.ids import NodeId
 from idunno.coordinator.api import Member, active
 from idunno.wire.calls import Call, Empty, Method, Role
@@ -37,6 +38,8 @@ class HttpAddresses:
     def __init__(self, node: NodeContext, mine: Callable[[], Addresses]) -> None:
         self._node, self._mine = node, mine
         self._cache: dict[NodeId, tuple[Addresses, float]] = {}  # until when
+        self.is_bound = False
+        """Whether this node has bound its ports. Until then, it cannot tell that it has none."""
         node.server.register(HTTP_ADDRESSES, self._serve)
 
     async def add_to(self, members: Sequence[Member]) -> list[Member]:
@@ -49,7 +52,7 @@ class HttpAddresses:
             Empty(),
             timeout_s=TIMEOUT_S,
         )
-        self._cache |= {node: (found, now_s + KEPT_S) for node, found in responses.items() if found != Addresses([])}
+        self._cache |= {node: (response, now_s + KEPT_S) for node, response in responses.items()}
         if self._node.id in shown:
             self._cache[self._node.id] = self._mine(), 0.0
         return [
@@ -60,4 +63,6 @@ class HttpAddresses:
         ]
 
     async def _serve(self, call: Call[Empty]) -> Addresses:
+        if not self.is_bound:
+            raise NotReady("this node is starting, and has not bound its HTTP ports yet")
         return self._mine()

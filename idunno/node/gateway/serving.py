@@ -129,6 +129,7 @@ class Serving:
                 url = f"{'https' if served.is_open else 'http'}://{reached}"
                 self._urls.setdefault(served.protocol.removeprefix(WEB_APP), []).append(url)
         self.origins = self._urls.get("", [])
+        self.http.is_bound = True
         names, certificate, key = self._names, config.http_certificate, config.http_key
         if any(one.is_open for one in configs):
             if not certificate:

@@ -21,7 +21,6 @@ from itertools import islice
 from typing import Final
 
 import msgspec
-from msgspec.structs import replace
 
 from idunno.base.errors import CATCHING_UP, DeadlineExceeded, DecodeError, Exhausted, NotReady, Unavailable
 from idunno.base.ids import Index
@@ -418,7 +417,7 @@ class GatewaySupervisor:
             self._packets = packets
             loop.add_reader(packets.fileno(), self._on_readable)
             self._keys_due = self._user_calls is not None
-            listen = replace(self._listen, routes_follow=self._is_caught_up)
+            listen = msgspec.structs.replace(self._listen, routes_follow=self._is_caught_up)
             if not self._send(listen, (), [listener.fileno() for listener in self._sockets]):
                 return "its sockets could not be handed over"
             if self._readiness != Readiness():

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.real_time
 
 
 @pytest.mark.parametrize(("routes_follow", "status"), [(True, b"404"), (False, b"503")])
-async def test_it_is_refused_only_if_the_node_has_not_caught_up(routes_follow, status):
+async def test_a_waiting_client_is_refused_only_if_the_node_has_not_caught_up(routes_follow, status):
     loop = asyncio.get_running_loop()
     process = Process(loop, Mock(rng=random.Random(0)), loop.time)
     listener = socket.create_server(("127.0.0.1", 0))
