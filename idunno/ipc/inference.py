@@ -111,6 +111,8 @@ class WebStep(StreamRequest, frozen=True, gc=False, kw_only=True, tag="web"):
     """One step of one request to a web app. An opening has `request`, and the body as its data."""
 
     request: WebRequest | None = None
+    bytes_max: int = 0
+    """The limit on the data of its event. 0, from earlier releases: the process chooses."""
 
 
 class WebEvent(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -119,6 +121,9 @@ class WebEvent(msgspec.Struct, frozen=True, gc=False, array_like=True):
     status: Annotated[int, msgspec.Meta(ge=0, le=599)] = 0  # 0: there is no event yet
     headers: Headers = []  # in the first event
     is_last: bool = False
+    waiting: Annotated[int, msgspec.Meta(ge=0)] = 0
+    """The bytes that the process has ready after this event. Without a status, that announces a
+    first event which is larger than the step has allowed."""
 
 
 class Hurry(msgspec.Struct, frozen=True, tag="hurry"):

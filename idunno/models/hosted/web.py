@@ -40,6 +40,7 @@ class WebRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     server: tuple[str, int] | None = None
     http_version: str = "1.1"
     tunnel: Literal["", "socket", "upload"] = ""  # a WebSocket's handshake, or a body that streams
+    may_compress: bool = False  # it is for an app's host
 
 
 @lru_cache(maxsize=1_024)
