@@ -105,7 +105,8 @@ class CoordinatorService:
                 machine = await self._coordinator.read(min(MEMBER_S, left_s(call)))
                 is_member = machine.roster.peer(call.request.certificate) is not None
             except IdunnoError as error:
-                log.info("membership cannot be confirmed", extra={"error": str(error)})
+                # Not at a higher level: strangers can cause this at will, with a short deadline.
+                log.debug("membership cannot be confirmed", extra={"error": str(error)})
         roster = self._coordinator.machine.roster
         return api.HelloResponse(roster.cluster, self._ca_pem, self._version, self._succeeds, is_member)
 

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import socket
+from collections.abc import Callable
 from typing import Final
 
 from idunno.base.errors import Conflict, IdunnoError, Incompatible
@@ -103,7 +105,10 @@ class Node(AdminParts):
             self.is_clone = True
             self.fencing.is_copy(f"{self.config.name} already responds at {original}")
             raise Conflict(self.problem)
-        hand_over = self.serving.invitations.hand_over if self.serving and self.serving.shares_port else None
+        # Only a shared port bounds its handshakes, so it is used even if no gateway is behind it.
+        hand_over: Callable[[socket.socket], None] | None = (lambda _: None) if self.platform.passes_sockets else None
+        if self.serving and self.serving.shares_port:
+            hand_over = self.serving.invitations.hand_over
         await self.server.listen_tcp(host, port, self.platform.server_tls, hand_over)
         self._to_stop.add("server", lambda: self.server.close(grace_s=0.5))
         self._to_stop.add("peers", self.peers.close)

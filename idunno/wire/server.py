@@ -3,8 +3,9 @@
 # Rule 1: a peer is identified by its certificate, through `identify` (TLS), or by the kernel (Unix
 #         socket): never by what it says.
 # Rule 2: connections are counted and bounded. A connection that sends nothing is cut, and so is an
-#         anonymous one that is idle.
+#         anonymous one that is idle. At a limit, an anonymous one makes room for the newcomer.
 # Rule 3: a refused peer is told the reason (ERROR 0), so that its error names the next step.
+# Rule 4: all refusals and cuts are counted, but strangers cannot fill the log with them.
 from __future__ import annotations
 
 import asyncio
@@ -21,7 +22,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from ssl import SSLContext
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 from idunno.base.errors import (
     WHEN_NO_PORT,
@@ -49,6 +50,7 @@ from idunno.wire.calls import (
 from idunno.wire.codec import Greeting, encode
 from idunno.wire.connection import CLOSE_S, Link, Wire
 from idunno.wire.frames import Frame, FrameDecoder, Kind
+from idunno.wire.listening.strangers import QuietLog, address_of, to_displace
 from idunno.wire.local_user import local_actor
 from idunno.wire.server_session import Dispatch, Serving
 
@@ -72,6 +74,7 @@ class Limits:
     connections_max: int = 1024
     clients_max: int = 768  # of these, for peers that are not nodes: users must not shut nodes out
     anonymous_max: int = 64
+    handshakes_max: int = 1024  # at a shared port, besides the connections: all may come at once
     first_frame_s: float = 10.0  # handshake and first frame
     anonymous_idle_s: float = 30.0
 
@@ -91,6 +94,7 @@ class Server:
         """
         self.name = name
         self.counters: Counter[str] = Counter()  # accepted, refused, cut: closed set of words
+        self._quiet_log = QuietLog()
         self._identify = identify
         self._limits = limits or Limits()
         self._dispatch = Dispatch(name)
@@ -140,7 +144,7 @@ class Server:
                 listening = await serve_tcp(accept, host, port, ssl=ssl_context, backlog=_BACKLOG, **times)
             else:
                 serve = partial(asyncio.get_running_loop().connect_accepted_socket, accept, ssl=ssl_context, **times)
-                shared = SharedPort(serve, hand_over, self._limits.first_frame_s)
+                shared = SharedPort(serve, hand_over, self._limits.first_frame_s, self._limits.handshakes_max)
                 self._shared_ports.append(shared)
                 listening = await serve_tcp(lambda: shared, host, port, backlog=_BACKLOG)
         except OSError as error:
@@ -240,10 +244,6 @@ class Server:
         """Raises IdunnoError with the text that the peer is told."""
         if self._dispatch.stopping:
             raise Unavailable(f"node {self.name} is stopping: use another node")
-        if len(self._channels) >= self._limits.connections_max:
-            raise Exhausted(
-                f"node {self.name} has {len(self._channels)} connections, which is its limit: use another node"
-            )
         if channel.known is not None:
             peer = channel.known()
         elif channel.unix:
@@ -257,24 +257,41 @@ class Server:
                 raise self._unknown()
             else:
                 peer = known
-        if peer.actor.role is Role.ANYONE:
-            strangers = sum(1 for other in self._channels if other.anonymous)
-            if strangers >= self._limits.anonymous_max:
-                raise Exhausted(f"node {self.name} has {strangers} connections without a certificate: try again later")
-            channel.anonymous = True
-        if peer.node is None:
-            clients = sum(1 for other in self._channels if other.client)
-            if clients >= self._limits.clients_max:
-                raise Exhausted(
-                    f"node {self.name} has {clients} client connections, which is its limit: use another node"
-                )
-            channel.client = True
+        channel.anonymous, channel.client = peer.actor.role is Role.ANYONE, peer.node is None
+        if (full := self._limit_reached(channel)) is not None:
+            self._make_room(channel, full)
         self._channels[channel] = None
         self.counters["accepted"] += 1
         return Serving(self._dispatch, link, peer)
 
     def left(self, channel: _Channel) -> None:
         self._channels.pop(channel, None)
+
+    def note(self, what: Literal["refused", "cut"], channel: _Channel, error: IdunnoError) -> None:
+        self.counters[what] += 1
+        if channel.serving is None or channel.anonymous:
+            self._quiet_log.add(f"connection {what}", error, channel.address)
+        else:
+            log.info("connection cut", extra={"peer": channel.serving.peer.actor.name, "error": str(error)})
+
+    def _limit_reached(self, newcomer: _Channel) -> Exhausted | None:
+        limits, channels = self._limits, self._channels
+        if len(channels) >= limits.connections_max:
+            return Exhausted(f"node {self.name} has {len(channels)} connections, which is its limit: use another node")
+        if newcomer.anonymous and (strangers := sum(one.anonymous for one in channels)) >= limits.anonymous_max:
+            return Exhausted(f"node {self.name} has {strangers} connections without a certificate: try again later")
+        if newcomer.client and (clients := sum(one.client for one in channels)) >= limits.clients_max:
+            return Exhausted(f"node {self.name} has {clients} client connections, which is its limit: use another node")
+        return None
+
+    def _make_room(self, newcomer: _Channel, full: Exhausted) -> None:
+        """Cut an anonymous connection, which counts for every limit, or else raise `full`."""
+        strangers = {one: one.address for one in self._channels if one.anonymous}
+        busy = {one for one in strangers if one.serving is not None and one.serving.calls}
+        displaced = to_displace(strangers, newcomer.address if newcomer.anonymous else None, busy)
+        if displaced is None:
+            raise full
+        displaced.refuse(full)
 
     def _unknown(self) -> Unauthenticated:
         return Unauthenticated(
@@ -290,6 +307,7 @@ class _Channel:
     def __init__(self, server: Server, limits: Limits, *, unix: bool, known: Callable[[], Peer] | None = None) -> None:
         self.unix, self.known = unix, known
         self.anonymous = self.client = False
+        self.address = ""
         self.fingerprint: bytes | None = None  # SHA-256 of the caller's certificate
         self.serving: Serving | None = None
         self.link: Link | None = None
@@ -301,12 +319,11 @@ class _Channel:
 
     def opened(self, link: Link, transport: asyncio.BaseTransport | None) -> None:
         assert transport is not None
-        self.link = link
+        self.link, self.address = link, address_of(transport)
         try:
             self.serving = self._server.admit(self, link, transport)
         except IdunnoError as error:
-            self._server.counters["refused"] += 1
-            log.info("connection refused", extra={"error": str(error), "code": error.code})
+            self._server.note("refused", self, error)
             link.close(error)
             return
         if not self.anonymous:
@@ -327,13 +344,12 @@ class _Channel:
         self._server.left(self)
         if self.serving is not None:
             if isinstance(error, DecodeError):
-                self._server.counters["cut"] += 1
-                log.info("connection cut", extra={"peer": self.serving.peer.actor.name, "error": str(error)})
+                self._server.note("cut", self, error)
             self.serving.lost(error)
 
     def refuse(self, error: IdunnoError) -> None:
-        self._server.counters["cut"] += 1
-        log.info("connection cut", extra={"error": str(error)})
+        if not isinstance(error, DecodeError):  # `lost` notes those
+            self._server.note("cut", self, error)
         if self.link is not None:
             self.link.close(error)
 

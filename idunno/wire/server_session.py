@@ -317,7 +317,8 @@ class Serving:
             self._fail(call, call.stopped or Cancelled(f"{call.method.name} was stopped on node {self._dispatch.name}"))
         except IdunnoError as error:
             if call.silent:
-                log.warning("notification failed", extra={"method": call.method.name, "error": str(error)})
+                level = logging.DEBUG if self._anonymous else logging.WARNING  # a stranger must not fill the log
+                log.log(level, "notification failed", extra={"method": call.method.name, "error": str(error)})
             self._fail(call, error)
         except Exception:
             story = secrets.token_hex(4)

@@ -258,18 +258,14 @@ async def test_garbage_leaves_the_server_healthy_and_nothing_behind(loop: str) -
 
 @EITHER_LOOP
 @pytest.mark.slow
-async def test_connections_are_bounded_and_silent_or_idle_ones_are_cut(loop: str) -> None:
+async def test_silent_or_idle_connections_are_cut(loop: str) -> None:
     home = cluster(HOME)
-    limits = Limits(connections_max=4, anonymous_max=2, first_frame_s=0.3, anonymous_idle_s=1.0)
+    limits = Limits(first_frame_s=0.3, anonymous_idle_s=1.0)
 
     async with serving_tls(home, limits=limits) as (port, server, _):
         anonymous, user = home.client_context(None), home.client_context(home.user)
         idle = [await connect_tcp("127.0.0.1", port, anonymous, timeout_s=5) for _ in range(2)]
-        with pytest.raises(Exhausted, match="2 connections without a certificate"):
-            await connect_tcp("127.0.0.1", port, anonymous, timeout_s=5)
         users = [await connect_tcp("127.0.0.1", port, user, timeout_s=5) for _ in range(2)]
-        with pytest.raises(Exhausted, match="4 connections"):
-            await connect_tcp("127.0.0.1", port, user, timeout_s=5)
         await until(lambda: all(connection.closed for connection in idle))
         assert not any(connection.closed for connection in users)  # known ones may be silent
         _, silent = await asyncio.open_connection(
@@ -277,6 +273,7 @@ async def test_connections_are_bounded_and_silent_or_idle_ones_are_cut(loop: str
         )  # a handshake, and then not a word
         await until(lambda: server.connections == 3)
         await until(lambda: server.connections == 2)
+        assert server.counters["cut"] == 3
         silent.transport.abort()
         for connection in users:
             await connection.close()
