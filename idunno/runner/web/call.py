@@ -1,8 +1,10 @@
 """One request in a web app's loop: ASGI's `receive` and `send`, and the events of its response.
 
-Rule 1: an event is all that the app has sent since the last one, up to EVENT_BYTES. It is kept
-        until a poll asks for the next, so a poll may be repeated.
-Rule 2: `send` waits while a whole event is unsent.
+Rule 1: an event is all that the app has sent since the last one, up to the limit of its step. It is
+        kept until a poll asks for the next, so a poll may be repeated.
+Rule 2: a first event that would exceed that limit is announced once, so that the gateway can find
+        memory for all of it, or refuse the request before its client has a head.
+Rule 3: `send` waits while EVENT_BYTES are unsent.
 """
 
 from __future__ import annotations
@@ -16,10 +18,12 @@ from idunno.base.errors import IdunnoError
 from idunno.ipc.inference import WebEvent, WebStep
 from idunno.models.hosted.web import Headers, WebRequest
 from idunno.runner.interface.web import Message
+from idunno.runner.web.unsent import Unsent
 
 EVENT_BYTES: Final = 256 * 1024
 WHOLE_BYTES_MAX: Final = 8 * 1024 * 1024
 """A complete response of this size is one event, so that it cannot break off."""
+_NO_EVENT: Final = (WebEvent(), b"")
 
 
 class AppCall:
@@ -45,9 +49,10 @@ class AppCall:
         self.headers: Headers = []
         self.error: IdunnoError | None = None
         self._on_progress = on_progress
-        self._unsent, self._kept = bytearray(), (WebEvent(), b"")
+        self._unsent = Unsent()
+        self._kept: tuple[WebEvent, bytes | memoryview] = _NO_EVENT
         self._missing = math.inf  # of the Content-Length
-        self._is_read = self._has_ended = self._is_closed = False
+        self._is_read = self._has_ended = self._is_closed = self._is_announced = False
         self._changed = asyncio.Event()
 
     @property
@@ -58,21 +63,27 @@ class AppCall:
     def has_event(self, arrived: int) -> bool:
         """The start of a response of known length waits a little for its rest."""
         enough = 1 if self.events or self._missing == math.inf else EVENT_BYTES
-        return self.is_complete or arrived < self.events or len(self._unsent) >= enough
+        return self.is_complete or arrived < self.events or self._unsent.size >= enough
 
-    def event(self, arrived: int) -> tuple[WebEvent, bytes]:
-        """The one after the first `arrived`. It is empty if there is none yet."""
+    def event(self, arrived: int, bytes_max: int) -> tuple[WebEvent, bytes | memoryview]:
+        """The one after the first `arrived`. It is empty if there is none yet. `bytes_max`: as in
+        WebStep."""
         if arrived < self.events:
             return self._kept
         if not self.status:
-            return WebEvent(), b""
-        is_whole = self.is_complete and not self.events and len(self._unsent) <= WHOLE_BYTES_MAX
-        data = bytes(self._unsent if is_whole else self._unsent[:EVENT_BYTES])
-        del self._unsent[: len(data)]
-        self._kept = (
-            WebEvent(self.status, [] if self.events else self.headers, self.is_complete and not self._unsent),
-            data,
-        )
+            return _NO_EVENT
+        unsent, is_first, is_complete = self._unsent, not self.events, self.is_complete
+        if bytes_max:
+            limit = min(bytes_max, WHOLE_BYTES_MAX)
+            if is_first and unsent.size > limit and not self._is_announced:
+                self._is_announced = True
+                return WebEvent(waiting=unsent.size), b""
+        else:
+            is_whole = is_first and is_complete and unsent.size <= WHOLE_BYTES_MAX
+            limit = WHOLE_BYTES_MAX if is_whole else EVENT_BYTES
+        data = unsent.take(limit)
+        is_last, waiting = is_complete and not unsent.size, unsent.size if bytes_max else 0
+        self._kept = WebEvent(self.status, self.headers if is_first else [], is_last, waiting), data
         self.events += 1
         self._changed.set()
         return self._kept
@@ -80,7 +91,9 @@ class AppCall:
     def close(self, cancel_s: float) -> None:
         """No step will follow. What runs after a complete response is never cancelled."""
         self._is_closed = True
-        self._unsent.clear()
+        self._kept = _NO_EVENT
+        if self._unsent.size:
+            self._unsent = Unsent()
         self._changed.set()
         if not self.is_complete:
             self.cancel_s = min(self.cancel_s, cancel_s)
@@ -106,14 +119,16 @@ class AppCall:
         if not self.status:
             self._start(message)
             return
-        while len(self._unsent) >= EVENT_BYTES:
+        while self._unsent.size >= EVENT_BYTES:
             self._changed.clear()
             await self._changed.wait()
         body = message.get("body", b"")
+        if type(body) is not bytes:  # the app may reuse its buffer
+            body = memoryview(body).tobytes()
         if len(body) > self._missing:
             raise RuntimeError("the response is longer than its Content-Length")
         if not self._is_closed:
-            self._unsent += body
+            self._unsent.add(body)
             self._missing -= len(body)
         if not message.get("more_body"):
             self._has_ended, self.cancel_s = True, math.inf

@@ -248,18 +248,19 @@ class WebServer:
             self._close(call)
             self._refuse(step, call.error)
             return
-        event, data = call.event(step.sequence)
+        is_first = not call.events  # a repeated poll must not count a row again
+        event, data = call.event(step.sequence, step.bytes_max)
         self._respond(step.id, event, data)
         if event.is_last and step.step == "open":  # else it stays until its end has arrived
             self._close(call)
-        if call.is_declared and event.is_last and not step.sequence and event.status < 300:
-            self._observe(call, data)
+        if call.is_declared and event.is_last and is_first and event.status < 300:
+            self._observe(call, bytes(data))
 
     def _close(self, call: AppCall) -> None:
         del self._calls[call.number]
         call.close(time.monotonic() + self._timeout_s)
 
-    def _respond(self, step: int, event: WebEvent = _NO_EVENT, data: bytes = b"", **fields: Any) -> None:
+    def _respond(self, step: int, event: WebEvent = _NO_EVENT, data: Bytes = b"", **fields: Any) -> None:
         still_open = len(self._calls or self._running) or int(self._is_ticking)
         response = BatchResponse(step, [], 0.0, open_streams=still_open, web=event, **fields)
         self._outbox.put(encode(response), [data])
