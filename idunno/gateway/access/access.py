@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final, TypeAlias
@@ -32,6 +33,8 @@ PROXY_HEADERS: Final = ("origin", "sec-fetch-", "via", "forwarded", "x-forwarded
 """Header prefixes of browsers and proxies. Such a request may come from anyone."""
 OwnUser: TypeAlias = Callable[[tuple[str, int], tuple[str, int]], Actor | None]
 """Takes a connection's client and server address: connection_user.own_user."""
+KeyOf: TypeAlias = Callable[[Request, float], KeyState]
+"""Takes a request and the time: Access.key."""
 
 
 def with_api_keys(router: Router) -> Router:
@@ -49,7 +52,8 @@ def with_api_keys(router: Router) -> Router:
 
 class Access:
     """`clock`: the loop's time. `check_caught_up` raises NotReady until the node has sent its
-    keys. `report_keyless` is called once, when another machine is served without a key."""
+    keys. `report_keyless` is called once, when another machine is served without a key.
+    `wall_time`: seconds since 1970, for session cookies."""
 
     def __init__(
         self,
@@ -58,9 +62,10 @@ class Access:
         own_user: OwnUser,
         check_caught_up: Callable[[], None] = lambda: None,
         report_keyless: Callable[[], None] | None = None,
+        wall_time: Callable[[], float] = time.time,
     ) -> None:
         self.keys, self._clock, self._own_user, self.check_caught_up = keys, clock, own_user, check_caught_up
-        self._wrong_keys, self._report_keyless = WrongKeys(), report_keyless
+        self._wrong_keys, self._report_keyless, self.wall_time = WrongKeys(), report_keyless, wall_time
         self.proxies = TrustedProxies("")  # those of its address
 
     def watches(self, request: Request) -> bool:
@@ -154,13 +159,15 @@ class Access:
 
         return route
 
-    def with_key(self, route: HttpRoute, *, is_required: bool) -> Action:
+    def with_key(self, route: HttpRoute, *, is_required: bool, key_of: KeyOf | None = None) -> Action:
+        """`key_of` finds the key, if that is not in the header Authorization."""
+        find_key = key_of or self.key
         action, allow, role, is_public = route.action, route.allow, route.role, route.role is Role.ANYONE
         roles = {other.value for other in Role if other.rank >= role.rank}
 
         def act(request: Request, **names: str) -> None:
             now = self._clock()
-            state = self.key(request, now)
+            state = find_key(request, now)
             key, rights = state.key, state.rights
             state.requests += request.key is None  # one route may pass it on to another
             request.key, request.rights = state, rights

@@ -18,6 +18,8 @@ FOR_APP: Final = b":web"
 """Marks those of a request to a web app, whose handler gets a larger body as an `upload`."""
 STREAMS_EARLY: Final = b":streams"
 """Marks those of a chunked request whose body becomes an `upload` after CHUNKED_BYTES_MAX."""
+NEVER_CACHED: Final = b":uncached"
+"""Marks those of a request with a session cookie, whose validity depends on the time."""
 DECLINED_UPGRADE: Final = b"idunno-declined-upgrade"
 """The name under which a handler gets the header Upgrade."""
 _CONTENT_LENGTH: Final = re.compile(rb"\r\ncontent-length:[^\r]*", re.IGNORECASE)
@@ -41,7 +43,7 @@ def cache(request: Request, data: bytes) -> None:
     size, end = int(headers.get(b"content-length", 0)), data.find(HEAD_END) + len(HEAD_END)
     if end + size != len(data) or end > HEAD_BYTES_KEPT or request.handler is None:
         return
-    if b"expect" in headers or DECLINED_UPGRADE in headers:
+    if b"expect" in headers or DECLINED_UPGRADE in headers or NEVER_CACHED in headers:
         return
     site, raw = request.connection.site, data[: end - len(HEAD_END)]
     if len(site.heads) >= HEADS_KEPT:

@@ -83,15 +83,17 @@ class Keys:
     def __init__(self, report: Callable[[str, bool], None] = lambda key, has_expired: None) -> None:
         self._report = report
         self._states: dict[bytes, KeyState] = {}
+        self._by_id: dict[str, KeyState] = {}
 
     def __iter__(self) -> Iterator[KeyState]:
         return iter(self._states.values())
 
     def change(self, keys: Iterable[Key], now: float = 0.0) -> None:
         """Replace the keys. Those that stay keep their counters."""
-        old, self._states = {state.key.id: state for state in self}, {}
+        old, self._states, self._by_id = self._by_id, {}, {}
         for key in keys:
-            state = self._states[key.secret_hash] = old.get(key.id) or KeyState(key, now)
+            state = old.get(key.id) or KeyState(key, now)
+            self._states[key.secret_hash] = self._by_id[key.id] = state
             state.update(key, now)
 
     def is_valid(self, state: KeyState, now: float) -> bool:
@@ -101,10 +103,18 @@ class Keys:
     def find(self, text: bytes, now: float) -> KeyState | None:
         """It may have expired."""
         state = self._states.get(hash_key(text))
-        if state is not None and now >= state.report_at:
+        if state is not None:
+            self.note_use(state, now)
+        return state
+
+    def with_id(self, key_id: str) -> KeyState | None:
+        """An id is public, and proves nothing."""
+        return self._by_id.get(key_id)
+
+    def note_use(self, state: KeyState, now: float) -> None:
+        if now >= state.report_at:
             state.report_at = now + REPORT_S
             self._report(state.key.id, now >= state.expires)
-        return state
 
 
 class WrongKeys:
@@ -140,6 +150,10 @@ def basic_credentials(authorization: bytes) -> bytes:
         return base64.b64decode(rest.strip(), validate=True) if scheme.lower() == b"basic" else b""
     except binascii.Error:
         return b""
+
+
+def is_basic(authorization: bytes) -> bool:
+    return authorization[:6].lower() == b"basic "
 
 
 def has_key(authorization: bytes) -> bool:

@@ -3,17 +3,19 @@
 # Rule 1: a response that breaks, or has another length than it has announced, never looks
 #         complete. So the last announced byte waits for the end of the response.
 # Rule 2: a response without a length may be endless, so it ends with its caller's access.
+# Rule 3: no shared cache may store a response that sets a session cookie, or that one has admitted.
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import lru_cache, partial
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
 from idunno.base.errors import IdunnoError
 from idunno.features.tracing.core.propagation import from_headers
 from idunno.gateway.access.core.keys import KeyState
+from idunno.gateway.access.sessions import BY_SESSION, HostSessions
 from idunno.gateway.http.errors import BadGateway
 from idunno.gateway.http.proxies import TrustedProxies
 from idunno.gateway.http.request import DOMAIN_HOST, Request
@@ -21,14 +23,26 @@ from idunno.gateway.inference.core.calls import OpenCall
 from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.inference.web import WebClientRequest, WebResponse
-from idunno.gateway.protocols.web.core.headers import for_client
+from idunno.gateway.protocols.web.core.caching import as_private
+from idunno.gateway.protocols.web.core.headers import caller_header, for_client
 from idunno.gateway.protocols.web.core.redirects import checked_location
+from idunno.ipc.forwarding import client_headers
 from idunno.models.hosted.web import Headers, WebRequest, is_heartbeat
 
 UNAVAILABLE: Final = "the app cannot respond now: for the reason, run `idunno status` or `idunno trace X-REQUEST-ID`"
 """For all errors at a public address. The true one may name nodes, users or the app's code."""
 CheckAccess: TypeAlias = Callable[[str, KeyState | None], None]
 """Takes a model and a key. Raises IdunnoError once that caller may no longer use the app."""
+
+
+class AppHead(NamedTuple):
+    """What follows from a request's head alone, and so holds on every connection."""
+
+    request: WebRequest
+    direct_headers: Headers | None
+    """At the domain's port: the headers for a client that is no trusted proxy."""
+    sessions: HostSessions | None
+    """Set if the request earns a session cookie over HTTPS."""
 
 
 def has_container(route: ModelRoute | None) -> bool:
@@ -38,7 +52,10 @@ def has_container(route: ModelRoute | None) -> bool:
 class Exchange(WebClientRequest):
     """A request that is the first in flight on its connection."""
 
-    __slots__ = ("_check_access", "_has_body", "_has_sent", "_head", "_last_byte", "_left", "_request", "_root")
+    __slots__ = (
+        *("_check_access", "_cookie_line", "_has_body", "_has_sent", "_head", "_last_byte", "_left", "_request"),
+        "_root",
+    )
 
     def __init__(
         self, service: InferenceService, request: Request, endpoint: ModelEndpoint, check: CheckAccess
@@ -47,21 +64,28 @@ class Exchange(WebClientRequest):
         self._request, self._root, connection = request, b"", request.connection
         self._has_sent = self._has_body = False
         self._left: int | None = None  # of the announced length
-        self._head = self._last_byte = b""
+        self._head = self._last_byte = self._cookie_line = b""
         caller, traceparent = request.user or connection.client, from_headers(request.headers)
         super().__init__(service, endpoint, Body(request.body), connection, caller, request.began, traceparent)
 
-    def forward(self, head: WebRequest, proxies: TrustedProxies) -> None:
-        """`head` lacks what depends on the connection or the body."""
+    def forward(self, app_head: AppHead, proxies: TrustedProxies) -> None:
+        """Add what depends on the connection, the key or the body, and send the request."""
+        head, direct_headers, sessions = app_head
         request, headers, scheme = self._request, head.headers, head.scheme
         client, server = request.connection.addresses
-        if b"transfer-encoding" in request.headers and not head.tunnel:  # a WSGI app reads no body without a length
-            headers = [*headers, (b"content-length", b"%d" % len(request.body))]
         if client[0] in proxies:
             scheme = "https" if request.headers.get(b"x-forwarded-proto") == b"https" else scheme
             forwarded_for = request.headers.get(b"x-forwarded-for")
             if forwarded_for and (host := proxies.client_in(forwarded_for)):
                 client = host, 0
+        elif direct_headers is not None:
+            headers = direct_headers + client_headers(client[0])
+        if b"transfer-encoding" in request.headers and not head.tunnel:  # a WSGI app reads no body without a length
+            headers = [*headers, (b"content-length", b"%d" % len(request.body))]
+        if request.key is not None:
+            headers = [*headers, caller_header(request.key.key.user)]
+        if sessions is not None and scheme == "https":
+            self._cookie_line = sessions.cookie_line(request)
         self._root = head.root_path.encode()
         request.on_disconnect, request.on_drain = self.cancel, self.resume
         self.submit(replace(head, headers=headers, scheme=scheme, client=client, server=server))
@@ -134,6 +158,8 @@ class Exchange(WebClientRequest):
         # Except at a public address, only `http_origins` lets pages of other origins read it.
         keeps_cors = not self._root and (b"origin" not in request.headers or request.is_public)
         self._head, length = _head_for_client(status, tuple(headers), self._root, keeps_cors)
+        if self._cookie_line or BY_SESSION in request.headers:
+            self._head = _as_private(self._head) + self._cookie_line
         self._has_body = request.method != b"HEAD" and status not in (204, 304)
         self._left = length if self._has_body else None
 
@@ -164,3 +190,6 @@ def _head_for_client(
 ) -> tuple[bytes, int | None]:
     """Heads recur, and checking one takes a tenth of the gateway's time for a request."""
     return for_client(status, list(headers), root, keeps_cors=keeps_cors)
+
+
+_as_private: Final = lru_cache(maxsize=16)(as_private)

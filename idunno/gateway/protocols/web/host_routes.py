@@ -3,6 +3,7 @@
 Rule 1: an app's host has only the app, whatever the path, and also while there is no such app.
 Rule 2: a browser adds a key of HTTP Basic to all requests for that host, whichever page sends
         them. So no other page may use it, and it opens nothing once the host is no longer an app's.
+        The same holds for the session cookie that it earns.
 Rule 3: the cluster's domain needs a key at every address, and its ports serve only known names.
 """
 
@@ -17,11 +18,14 @@ from msgspec.structs import replace
 
 from idunno.base.errors import CATCHING_UP, Conflict, IdunnoError, InvalidArgument, NotFound, NotReady, PermissionDenied
 from idunno.gateway.access.access import Access
-from idunno.gateway.access.core.keys import has_key
+from idunno.gateway.access.core.keys import has_key, is_basic
+from idunno.gateway.access.sessions import BY_SESSION, HostSessions, has_session_cookie
 from idunno.gateway.control.messages import Address, AppHost
 from idunno.gateway.http import cors
 from idunno.gateway.http.guard import ADD_NAME, Guard, check_page, host_name, is_address
+from idunno.gateway.http.heads import NEVER_CACHED
 from idunno.gateway.http.request import APP_HOST, DOMAIN_HOST, PUBLIC_HOST, TEXT, Handler, Request, Router
+from idunno.gateway.http.router import Action
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.registry import WEB_APP
 from idunno.gateway.protocols.web.core.hosts import HostNames
@@ -149,6 +153,8 @@ class HostRouter:
 class AppRouter(WebRouter):
     """The router of one host name. `address` describes it as if it were the app's own address."""
 
+    _may_compress = True
+
     def __init__(
         self, service: InferenceService, access: Access, address: Address, hosts: HostNames, name: str
     ) -> None:
@@ -158,6 +164,9 @@ class AppRouter(WebRouter):
         self._assigned = hosts.app_at(name)  # None for NAME.localhost
         self._is_public = self._assigned is not None and self._assigned.is_public
         self._may_close = self._assigned is not None
+        if self._needs_key and not self._is_public:
+            self._sessions = HostSessions(access, name, self._model)
+            self._with_session = access.with_key(self.route, is_required=True, key_of=self._sessions.key)
 
     def __call__(self, request: Request) -> Handler:
         request.headers[APP_HOST] = b""
@@ -169,6 +178,17 @@ class AppRouter(WebRouter):
             request.headers[PUBLIC_HOST] = b""
         return super().__call__(request)
 
+    def _admit(self, request: Request, model: str, key: bytes) -> Action:
+        if self._sessions is None or not has_session_cookie(request):
+            return super()._admit(request, model, key)
+        request.headers[NEVER_CACHED] = b""
+        if key:  # even a wrong one, or its user would act as another
+            return super()._admit(request, model, key)
+        request.headers[BY_SESSION] = b""
+        self._check_sender(request, model)
+        self._sessions.key(request, self._service.clock()).rights.check(model)
+        return self._with_session
+
     def _check_sender(self, request: Request, model: str) -> None:
         headers = request.headers
         # No page can forge this. Origin may differ from Host even so: a balancer can drop the port.
@@ -176,7 +196,8 @@ class AppRouter(WebRouter):
             return
         self._guard.check_origin(request)
         is_link = headers.get(b"sec-fetch-dest") == b"document"
-        if _has_basic_key(request) and not is_link:
+        is_added_by_browser = BY_SESSION in headers or _has_basic_key(request)
+        if is_added_by_browser and not is_link:
             check_page(headers, "this app with the browser's key")
 
     def _check_open(self, model: str) -> None:
@@ -188,7 +209,7 @@ class AppRouter(WebRouter):
 
 def _has_basic_key(request: Request) -> bool:
     given = request.headers.get(b"authorization", b"")
-    return given.lower().startswith(b"basic ") and has_key(given)
+    return is_basic(given) and has_key(given)
 
 
 def _refuse(error: type[IdunnoError], text: str, request: Request) -> Handler:

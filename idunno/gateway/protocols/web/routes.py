@@ -15,7 +15,8 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument, NotFound, NotReady, PermissionDenied, TooLarge, Unauthenticated
 from idunno.gateway.access.access import KEY_HINT, Access
-from idunno.gateway.access.core.keys import KeyState
+from idunno.gateway.access.core.keys import KeyState, is_basic
+from idunno.gateway.access.sessions import HostSessions
 from idunno.gateway.control.messages import Address
 from idunno.gateway.http import config
 from idunno.gateway.http.errors import Unsupported
@@ -29,8 +30,9 @@ from idunno.gateway.protocols.common.predictions import wait_for_signature
 from idunno.gateway.protocols.registry import WEB_APP
 from idunno.gateway.protocols.web.core.headers import find_credential, for_app
 from idunno.gateway.protocols.web.core.public import why_not_public
-from idunno.gateway.protocols.web.exchange import UNAVAILABLE, Exchange, has_container
+from idunno.gateway.protocols.web.exchange import UNAVAILABLE, AppHead, Exchange, has_container
 from idunno.gateway.protocols.web.tunnels import SocketExchange, UploadExchange
+from idunno.ipc.forwarding import with_true_url
 from idunno.models.hosted.web import WEB, WebRequest
 from idunno.wire.calls import Role
 
@@ -40,12 +42,16 @@ PREFIX: Final = b"/web/"
 class WebRouter:
     """The router of an app's own address. At other addresses, `before` adds /web/."""
 
+    _may_compress = False
+
     def __init__(self, service: InferenceService, access: Access, address: Address, guard: Guard) -> None:
         self._service, self._access, self._guard, self._owner = service, access, guard, address.public
         self._is_public = bool(address.public)
         self._may_close = self._is_public  # whether each request needs `_check_open`
         self._model = address.protocol.removeprefix(WEB_APP) if address.protocol.startswith(WEB_APP) else ""
         self._scheme = "https" if address.is_open else "http"
+        self._is_domain_port = bool(address.cluster)
+        self._sessions: HostSessions | None = None  # only at a private app's host
         self._needs_key = address.is_open or address.requires_keys
         path = "/{path}" if self._model else "/web/{model}/{path}"
         self.route = HttpRoute("ANY", path, self._serve, Role.USER, allow=FOR_PREDICT)
@@ -71,11 +77,15 @@ class WebRouter:
             return lambda request: request.respond(b"", 307, TEXT, location)
         version = "1.0" if HTTP_1_0 in request.headers else "1.1"
         head = WebRequest(request.method.decode(), path, query, headers, root, self._scheme, http_version=version)
+        if self._may_compress and version == "1.1" and request.method in (b"GET", b"HEAD"):
+            head = replace(head, may_compress=True)
         if is_handshake(request):
             head = replace(head, tunnel="socket")
         elif b"transfer-encoding" in request.headers and has_container(self._service.backend.routes.get(model)):
             request.headers[STREAMS_EARLY] = b""  # such a head is never cached
-        serve = partial(action, model=model, head=head)
+        direct_headers = with_true_url(head) if self._is_domain_port else None
+        sessions = self._sessions if is_basic(key) else None
+        serve = partial(action, model=model, head=AppHead(head, direct_headers, sessions))
         return lambda request: None if request.connection.defer(request, serve) else serve(request)
 
     def _admit(self, request: Request, model: str, key: bytes) -> Action:
@@ -110,7 +120,7 @@ class WebRouter:
         if why_not_public(self._service.backend.routes.get(model), self._owner):
             raise NotReady(UNAVAILABLE)
 
-    def _serve(self, request: Request, model: str, head: WebRequest) -> None:
+    def _serve(self, request: Request, model: str, head: AppHead) -> None:
         """Raises IdunnoError."""
         if self._may_close:
             self._check_open(model)
@@ -120,16 +130,19 @@ class WebRouter:
             return wait_for_signature(request, partial(self._serve, model=model, head=head))
         if route.signature is not None and route.signature.kind != WEB:
             raise NotFound(f"{model} is not a web app: post rows to /models/{model} at idunno's own address")
-        if head.tunnel or request.upload is not None:
-            return self._serve_tunnel(request, endpoint, replace(head, tunnel=head.tunnel or "upload"))
+        if head.request.tunnel:
+            return self._serve_tunnel(request, endpoint, head)
+        if request.upload is not None:
+            return self._serve_tunnel(request, endpoint, head._replace(request=replace(head.request, tunnel="upload")))
         return Exchange(self._service, request, endpoint, self._check_again).forward(head, self._access.proxies)
 
-    def _serve_tunnel(self, request: Request, endpoint: ModelEndpoint, head: WebRequest) -> None:
+    def _serve_tunnel(self, request: Request, endpoint: ModelEndpoint, head: AppHead) -> None:
         """Raises IdunnoError."""
-        _check_container(endpoint.route, head, is_public=self._is_public)
-        if head.tunnel == "socket":
+        _check_container(endpoint.route, head.request, is_public=self._is_public)
+        is_socket = head.request.tunnel == "socket"
+        if is_socket:
             _check_handshake(request)
-        exchange = SocketExchange if head.tunnel == "socket" else UploadExchange
+        exchange = SocketExchange if is_socket else UploadExchange
         exchange.check_room(request)
         exchange(self._service, request, endpoint, self._check_again).forward(head, self._access.proxies)
 

@@ -10,28 +10,20 @@ import re
 from typing import Final
 from urllib.parse import unquote_to_bytes
 
+from idunno.ipc.forwarding import host_of, is_of_a_proxy
 from idunno.models.hosted.web import Headers, WebRequest
 
-_OF_A_PROXY: Final = (
-    b"forwarded x-forwarded x-forwarded-for x-forwarded-host x-forwarded-port x-forwarded-prefix x-forwarded-proto "
-    b"x-forwarded-protocol x-forwarded-scheme x-forwarded-server x-forwarded-ssl x-forwarded-path x-forwarded-uri "
-    b"x-real-ip client-ip x-client-ip x-scheme x-script-name x-original-url x-rewrite-url x-sendfile-type "
-    b"x-accel-mapping script-name path-info proxy"
-)
-_OF_THE_CONNECTION: Final = b"connection content-length expect host transfer-encoding"
-_REPLACED: Final = frozenset(_OF_A_PROXY.split() + _OF_THE_CONNECTION.split())
-_REMOTE_USER: Final = b"remote_user"
-"""gunicorn can be set to take it from loopback. A login proxy's `Remote-User` passes."""
+_OF_THE_CONNECTION: Final = frozenset(b"connection content-length expect host transfer-encoding".split())
 _split_url: Final = re.compile(rb"http://([^/?#]+)(.*)", re.IGNORECASE | re.DOTALL).fullmatch
 _LOOPBACK: Final = (b"localhost", b"127.0.0.1", b"0.0.0.0", b"[::1]", b"[::]")
 
 
 def request_head(request: WebRequest, body_bytes: int, *, keeps_alive: bool) -> bytes:
-    host = _host_of(request)
+    host = host_of(request)
     target = request.path + b"?" + request.query if request.query else request.path
     lines = [b"%b %b HTTP/1.1" % (request.method.encode(), target), b"Host: " + host]
     for name, value in request.headers:
-        if name.replace(b"_", b"-") not in _REPLACED and name != _REMOTE_USER:  # CGI makes both spellings one
+        if name.replace(b"_", b"-") not in _OF_THE_CONNECTION and not is_of_a_proxy(name):
             lines.append(b"%b: %b" % (name.title(), value))
     client = request.client[0].encode() if request.client else b"0.0.0.0"
     lines.append(b"X-Forwarded-For: %b\r\nX-Real-IP: %b" % (client, client))
@@ -66,16 +58,9 @@ def with_public_location(headers: Headers, request: WebRequest, port: int) -> He
 
 
 def _public(location: bytes, request: WebRequest, port: int) -> bytes:
-    parts, host = _split_url(location), _host_of(request)
+    parts, host = _split_url(location), host_of(request)
     if parts is None:
         return location
     names = (*_LOOPBACK, re.sub(rb":\d+$", b"", host))  # nginx joins the client's name and its own port
     own = [host, *(b"%b:%d" % (name, port) for name in names), *(names if port == 80 else ())]
     return b"%b://%b%b" % (request.scheme.encode(), host, parts[2]) if parts[1] in own else location
-
-
-def _host_of(request: WebRequest) -> bytes:
-    for name, value in request.headers:
-        if name == b"host":
-            return value
-    return b"localhost"

@@ -1,16 +1,19 @@
 # The headers that pass between a client and a web app, which is not trusted (decision 78).
 #
-# Rule 1: no credential of idunno reaches an app, and no app sets the dashboard's cookie. That holds
-#         at its own address too, because cookies ignore ports.
+# Rule 1: no credential of idunno reaches an app, and no app sets one of idunno's cookies. That
+#         holds at its own address too, because cookies ignore ports.
 # Rule 2: below /web/, a response has no effect on the rest of the gateway's origin.
 # Rule 3: only the gateway frames a message, so that an app cannot add a response of its own.
+# Rule 4: only the gateway names the caller.
 from __future__ import annotations
 
 import base64
 import hashlib
 import re
+from functools import lru_cache
 from http import HTTPStatus
 from typing import Final, NamedTuple
+from urllib.parse import quote
 
 from idunno.gateway.access.core.keys import basic_credentials, has_key, presented_key
 from idunno.gateway.http.errors import BadGateway
@@ -40,6 +43,7 @@ find_credential: Final = re.compile(
     f"{http_keys.PREFIX}[a-z2-7]{{52}}|{tokens.PREFIX}[a-z2-7]{{120}}".encode(), re.IGNORECASE
 ).search
 _is_our_cookie: Final = re.compile(rb"\W*(?i:__host-)?idunno-").match  # a browser sends "=NAME=1" back as "NAME=1"
+_is_caller: Final = re.compile(rb"idunno[^a-z0-9]caller").fullmatch  # servers make all of these one variable
 _is_name: Final = re.compile(rb"[a-z0-9!#$%&'*+.^_`|~-]+").fullmatch
 _find_control: Final = re.compile(rb"[\x00-\x08\x0a-\x1f\x7f]").search
 
@@ -64,9 +68,15 @@ def for_app(lines: Headers) -> tuple[Headers, bytes]:
         elif name == b"cookie":
             if kept := [one for one in value.split(b";") if not (_is_our_cookie(one) or find_credential(one))]:
                 passed.append((name, b";".join(kept).lstrip()))
-        elif not (name in dropped or name.startswith(_OURS) or find_credential(value)):
+        elif not (name in dropped or name.startswith(_OURS) or _is_caller(name) or find_credential(value)):
             passed.append((name, value))
     return passed, key
+
+
+@lru_cache(maxsize=1_024)
+def caller_header(user: str) -> tuple[bytes, bytes]:
+    """The header that names the user of a verified key."""
+    return b"idunno-caller", quote(user, safe="").encode()
 
 
 def for_client(status: int, headers: Headers, root: bytes, *, keeps_cors: bool) -> ResponseHead:
