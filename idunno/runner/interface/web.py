@@ -16,9 +16,16 @@ Message: TypeAlias = Mapping[str, Any]
 """An event of ASGI."""
 Receive: TypeAlias = Callable[[], Awaitable[Message]]
 Send: TypeAlias = Callable[[Message], Awaitable[None]]
+HasLeft: TypeAlias = Callable[[], bool]
+"""Whether a request's client has left. Any thread may call it."""
 UPGRADE: Final = "idunno.upgrade"
 """The type of the event by which a container accepts a WebSocket. It has the `headers` of the 101,
 the connected `socket`, and the bytes `received` after them."""
+
+
+def never_leaves() -> bool:
+    """The HasLeft of a request that idunno makes itself."""
+    return False
 
 
 class WebApp(Protocol):
@@ -38,9 +45,10 @@ class WebApp(Protocol):
     def call_soon(self, callback: Callable[..., object], *arguments: Any) -> None:
         """Call it in `loop`, with the context variables that the app's start has set."""
 
-    async def serve(self, request: WebRequest, receive: Receive, send: Send) -> None:
+    async def serve(self, request: WebRequest, receive: Receive, send: Send, has_left: HasLeft = never_leaves) -> None:
         """Run one request, in `loop`. `receive` gives the whole body at once, unless it is a
-        container's upload. `send` does nothing after a disconnect.
+        container's upload. `send` does nothing after a disconnect. If the client leaves while the
+        request waits for its turn, it is not run, and nothing is sent.
 
         An exception of the app is printed. Before its response has begun, it becomes a 500. In the
         middle of one, it raises ModelFailed, as does a container that sends no valid response."""

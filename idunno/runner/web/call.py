@@ -60,6 +60,10 @@ class AppCall:
         """WSGI adapters and middleware report the end only some time after the last byte."""
         return self._has_ended or self._missing <= 0
 
+    def has_left(self) -> bool:
+        """Whether nobody waits for the response any more."""
+        return self._is_closed
+
     def has_event(self, arrived: int) -> bool:
         """The start of a response of known length waits a little for its rest."""
         enough = 1 if self.events or self._missing == math.inf else EVENT_BYTES
@@ -95,7 +99,7 @@ class AppCall:
         if self._unsent.size:
             self._unsent = Unsent()
         self._changed.set()
-        if not self.is_complete:
+        if not self.is_complete and self.began_s < math.inf:  # else it will never begin
             self.cancel_s = min(self.cancel_s, cancel_s)
 
     def end_response(self) -> None:

@@ -8,6 +8,8 @@ Rule 4: the app's busy threads and WebSockets count as an open request, so a dra
 Rule 5: a drain ends Gradio's heartbeats once no other request is open, which may need its session.
 Rule 6: a stop fails no request that another process could answer. Gateways send those again when
         this process has ended.
+Rule 7: a request whose client leaves while it waits is skipped when its turn comes. Until then it
+        can time out: if no thread ever takes it, the app does hang.
 """
 
 from __future__ import annotations
@@ -220,8 +222,10 @@ class WebServer:
             if not self._gate.check():
                 await self._gate.wait()
                 opened_s = now_s = time.monotonic()
+            if call.has_left():
+                return
             call.began_s, call.cancel_s = now_s, now_s + self._timeout_s
-            await self._app.serve(call.request, call.receive, call.send)
+            await self._app.serve(call.request, call.receive, call.send, call.has_left)
             self._watch.saw(call.request, call.body, call.status, now_s)
         except ModelFailed as error:
             call.error = error

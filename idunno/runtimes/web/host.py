@@ -20,7 +20,7 @@ from idunno.runner.hints.board import TRAFFIC
 from idunno.runner.hints.loop import LoopWatch
 from idunno.runner.interface.causes import report_exception
 from idunno.runner.interface.tracebacks import Tracebacks
-from idunno.runner.interface.web import Message, Receive, Send
+from idunno.runner.interface.web import HasLeft, Message, Receive, Send, never_leaves
 from idunno.runner.stop.ending import ENDING
 from idunno.runtimes.web.caught_errors import prints_errors, report_caught_errors
 from idunno.runtimes.web.common.running import RunningApp
@@ -44,13 +44,14 @@ class Host(RunningApp):
     def __init__(self, app: Any, folder: Path, threads: int, handlers: HandlerThreads | None = None) -> None:
         self.app = self._asgi = app
         super().__init__(asyncio.get_running_loop(), folder, threads or WSGI_THREADS)
-        if not is_asgi(app):
+        self._is_wsgi = not is_asgi(app)
+        if self._is_wsgi:
             from idunno.runtimes.web.wsgi import WsgiAdapter
 
             self._asgi = WsgiAdapter(app, self.threads, handlers)
         elif threads:
             _limit_threads(threads)
-        self._loop_watch = LoopWatch(str(folder)) if is_asgi(app) else None
+        self._loop_watch = None if self._is_wsgi else LoopWatch(str(folder))
         self._tracebacks = Tracebacks()
         self._lifespan = Lifespan(self._asgi)
         self._stopped = asyncio.Event()
@@ -86,7 +87,7 @@ class Host(RunningApp):
         with suppress(RuntimeError):  # the signal's handler has closed the loop
             self.call_soon(self._stopped.set)
 
-    async def serve(self, request: WebRequest, receive: Receive, send: Send) -> None:
+    async def serve(self, request: WebRequest, receive: Receive, send: Send, has_left: HasLeft = never_leaves) -> None:
         last: Message | None = None
 
         async def watched(message: Message) -> None:
@@ -98,7 +99,12 @@ class Host(RunningApp):
         if self._loop_watch is not None:
             self._loop_watch.on_request()
         try:
-            await self._asgi(self._scope(request), receive, watched)
+            if self._is_wsgi:
+                await self._asgi(self._scope(request), receive, watched, has_left)
+                if has_left():  # it may have been skipped, which is no failure
+                    return
+            else:
+                await self._asgi(self._scope(request), receive, watched)
         except (Exception, SystemExit) as error:
             self._note_error(error)
             self._tracebacks.show(error)

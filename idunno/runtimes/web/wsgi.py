@@ -4,6 +4,7 @@ Rule 1: a handler's thread waits for the loop only when it is ahead, since it ma
 Rule 2: the loop is woken once for all events that are ready, of all requests. So a usual request
         changes its thread twice, and needs no task of its own.
 Rule 3: a response ends at its next chunk when its client has gone.
+Rule 4: a request whose client has left before it got a thread is not run.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from typing import Any, Final
 
 import a2wsgi.wsgi
 
-from idunno.runner.interface.web import Message, Receive, Send
+from idunno.runner.interface.web import HasLeft, Message, Receive, Send, never_leaves
 from idunno.runtimes.web.handler_threads import HandlerThreads
 
 UNSENT_MAX: Final = 3
@@ -36,12 +37,14 @@ class WsgiAdapter:
         self._is_multithread = threads > 1
         self._mailbox = _Mailbox(asyncio.get_running_loop())
 
-    async def __call__(self, scope: dict[str, Any], receive: Receive, send: Send) -> None:
+    async def __call__(
+        self, scope: dict[str, Any], receive: Receive, send: Send, has_left: HasLeft = never_leaves
+    ) -> None:
         if scope["type"] != "http":
             return
         environ = self._environ(scope, (await receive()).get("body", b""))
         response = _Response(self._mailbox)
-        self._handlers.submit(partial(copy_context().run, response.produce, self._app, environ))
+        self._handlers.submit(partial(copy_context().run, response.produce, self._app, environ, has_left))
         await response.forward(receive, send)
 
     def _environ(self, scope: Any, body: bytes) -> dict[str, Any]:
@@ -130,9 +133,9 @@ class _Response:
 
     # -- in a handler's thread ---------------------------------------------------------------------
 
-    def produce(self, app: Any, environ: dict[str, Any]) -> None:
+    def produce(self, app: Any, environ: dict[str, Any], has_left: HasLeft) -> None:
         try:
-            if not self._is_unwanted:  # else it has timed out while it waited for a thread
+            if not self._is_unwanted and not has_left():  # it may have waited long for a thread
                 self._write_all(app(environ, self._start_response))
                 self._post(_END)
         except BaseException as error:  # noqa: BLE001 - raised in the loop

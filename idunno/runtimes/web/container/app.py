@@ -19,7 +19,7 @@ from idunno.models.kinds.run_files import RunFiles
 from idunno.models.timeouts import app_timeout_s
 from idunno.runner.interface import timeouts
 from idunno.runner.interface.container import AppContainer
-from idunno.runner.interface.web import Receive, Send
+from idunno.runner.interface.web import HasLeft, Receive, Send, never_leaves
 from idunno.runner.stop.ending import ENDING
 from idunno.runtimes.web.common.running import RunningApp
 from idunno.runtimes.web.container.connection import Address, Broken
@@ -57,12 +57,12 @@ class ContainerApp(RunningApp):
         self._cpu = SmoothCpu(container.cpu_s(), time.monotonic())
         threading.Thread(target=self._end_with_container, name="container", daemon=True).start()
 
-    async def serve(self, request: WebRequest, receive: Receive, send: Send) -> None:
+    async def serve(self, request: WebRequest, receive: Receive, send: Send, has_left: HasLeft = never_leaves) -> None:
         if is_for_debugger(request):
             await send({"type": "http.response.start", "status": 403, "headers": [(b"content-type", b"text/plain")]})
             await send({"type": "http.response.body", "body": _NO_DEBUGGER})
             return
-        exchange = EXCHANGES[request.tunnel](self._server, request, receive, send)
+        exchange = EXCHANGES[request.tunnel](self._server, request, receive, send, has_left)
         async with self._room:
             await exchange.run()
 

@@ -4,6 +4,7 @@ Rule 1: a server may close a kept connection at any time, and nothing shows whet
         request that was on its way. So only a request that may be repeated uses one.
 Rule 2: a failure is reported only if the server has survived it. Else the runner ends first, so
         that gateways and jobs repeat what they may.
+Rule 3: a request is not sent once its client has left.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from typing import Final
 
 from idunno.base.errors import ModelFailed
 from idunno.models.hosted.web import WebRequest, is_declared
-from idunno.runner.interface.web import UPGRADE, Receive, Send
+from idunno.runner.interface.web import UPGRADE, HasLeft, Receive, Send
 from idunno.runtimes.web.container.connection import Broken, Connection
 from idunno.runtimes.web.container.headers import announced_length, request_head, with_public_location
 from idunno.runtimes.web.container.pool import Pool
@@ -44,9 +45,10 @@ class Server:
 class Exchange:
     """One request, with ASGI's `receive` and `send`."""
 
-    def __init__(self, server: Server, request: WebRequest, receive: Receive, send: Send) -> None:
+    def __init__(self, server: Server, request: WebRequest, receive: Receive, send: Send, has_left: HasLeft) -> None:
         self._server, self._pool = server, server.pool
         self._request, self._receive, self._send = request, receive, send
+        self._has_left = has_left
         self._may_repeat = is_declared(request, server.route)
         self._began_s = time.monotonic()
         self._watch: asyncio.TimerHandle | asyncio.Task[None]
@@ -54,6 +56,8 @@ class Exchange:
 
     async def run(self) -> None:
         """Raises ModelFailed."""
+        if self._has_left():
+            return
         body = b"" if self._request.tunnel == "upload" else (await self._receive()).get("body", b"")
         head = request_head(self._request, len(body), keeps_alive=self._may_repeat)
         try:
@@ -67,6 +71,9 @@ class Exchange:
         attempts_left = ATTEMPTS_MAX if self._may_repeat else 1
         while True:
             connection = kept or await self._pool.open()
+            if self._has_left():  # while the port was closed, or its backlog full
+                self._pool.discard(connection)
+                return None
             try:
                 return await self._attempt(connection, head, body)
             except Broken:

@@ -144,6 +144,26 @@ def test_a_stalled_client_holds_the_server_back_and_its_leaving_is_passed_on(loa
     assert counts(app).get("megabytes", 0) < 45
 
 
+def test_a_request_is_not_sent_if_its_client_leaves_while_it_waits(load):
+    app, sent = load(toml="threads = 1").web, asyncio.Queue()
+
+    async def receive():
+        return {"type": "http.request", "body": b"{}"}
+
+    async def leave_in(queue):
+        async with queue:
+            has_left = asyncio.Event()
+            waiting = asyncio.create_task(app.serve(WebRequest("POST", b"/other"), receive, sent.put, has_left.is_set))
+            await asyncio.sleep(0)
+            has_left.set()
+        await waiting
+
+    for queue in (app._room, app._server.pool._turn):
+        app.wait(leave_in(queue), 30)
+    assert sent.empty()
+    assert "posts" not in counts(app)
+
+
 def test_only_the_runner_says_who_the_client_is(load):
     app = load().web
     forged = [(name, b"x") for name in (b"x-forwarded-for", b"x_forwarded_for", b"forwarded", b"script_name")]
