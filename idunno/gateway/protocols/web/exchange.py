@@ -24,9 +24,9 @@ from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.inference.web import WebClientRequest, WebResponse
 from idunno.gateway.protocols.web.core.caching import as_private
+from idunno.gateway.protocols.web.core.forwarding import client_headers
 from idunno.gateway.protocols.web.core.headers import caller_header, for_client
 from idunno.gateway.protocols.web.core.redirects import checked_location
-from idunno.ipc.forwarding import client_headers
 from idunno.models.hosted.web import Headers, WebRequest, is_heartbeat
 
 UNAVAILABLE: Final = "the app cannot respond now: for the reason, run `idunno status` or `idunno trace X-REQUEST-ID`"

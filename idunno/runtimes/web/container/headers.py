@@ -10,7 +10,7 @@ import re
 from typing import Final
 from urllib.parse import unquote_to_bytes
 
-from idunno.ipc.forwarding import host_of, is_of_a_proxy
+from idunno.models.hosted.forwarding.headers import is_of_a_proxy
 from idunno.models.hosted.web import Headers, WebRequest
 
 _OF_THE_CONNECTION: Final = frozenset(b"connection content-length expect host transfer-encoding".split())
@@ -19,7 +19,7 @@ _LOOPBACK: Final = (b"localhost", b"127.0.0.1", b"0.0.0.0", b"[::1]", b"[::]")
 
 
 def request_head(request: WebRequest, body_bytes: int, *, keeps_alive: bool) -> bytes:
-    host = host_of(request)
+    host = _host_of(request)
     target = request.path + b"?" + request.query if request.query else request.path
     lines = [b"%b %b HTTP/1.1" % (request.method.encode(), target), b"Host: " + host]
     for name, value in request.headers:
@@ -58,9 +58,16 @@ def with_public_location(headers: Headers, request: WebRequest, port: int) -> He
 
 
 def _public(location: bytes, request: WebRequest, port: int) -> bytes:
-    parts, host = _split_url(location), host_of(request)
+    parts, host = _split_url(location), _host_of(request)
     if parts is None:
         return location
     names = (*_LOOPBACK, re.sub(rb":\d+$", b"", host))  # nginx joins the client's name and its own port
     own = [host, *(b"%b:%d" % (name, port) for name in names), *(names if port == 80 else ())]
     return b"%b://%b%b" % (request.scheme.encode(), host, parts[2]) if parts[1] in own else location
+
+
+def _host_of(request: WebRequest) -> bytes:
+    for name, value in request.headers:
+        if name == b"host":
+            return value
+    return b"localhost"

@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from idunno.models.hosted.web import Headers, WebRequest
-
 _OF_A_PROXY: Final = frozenset(
     b"forwarded x-forwarded x-forwarded-for x-forwarded-host x-forwarded-port x-forwarded-prefix x-forwarded-proto "
     b"x-forwarded-protocol x-forwarded-scheme x-forwarded-server x-forwarded-ssl x-forwarded-path x-forwarded-uri "
@@ -22,25 +20,3 @@ _REMOTE_USER: Final = b"remote_user"
 def is_of_a_proxy(name: bytes) -> bool:
     """`name` is in lower case. CGI makes its spellings with hyphens and with underscores one."""
     return name.replace(b"_", b"-") in _OF_A_PROXY or name == _REMOTE_USER
-
-
-def host_of(request: WebRequest) -> bytes:
-    for name, value in request.headers:
-        if name == b"host":
-            return value
-    return b"localhost"
-
-
-def with_true_url(request: WebRequest) -> Headers:
-    """Its headers, with idunno's word on the URL in place of all that the client says as a proxy.
-    They lack `client_headers`, which depend on the connection."""
-    headers = [(name, value) for name, value in request.headers if not is_of_a_proxy(name)]
-    headers += (b"x-forwarded-proto", request.scheme.encode()), (b"x-forwarded-host", host_of(request))
-    if request.root_path:
-        headers.append((b"x-forwarded-prefix", request.root_path.encode()))
-    return headers
-
-
-def client_headers(address: str) -> Headers:
-    value = address.encode()
-    return [(b"x-forwarded-for", value), (b"x-real-ip", value)]
