@@ -16,6 +16,8 @@ from tests.support.fake_models import FakePredictions
 from tests.unit.gateway.transport import Client
 
 KEY = "idunno_http_" + "a" * 52
+HANDSHAKE = ["connection: upgrade", "upgrade: websocket", "sec-websocket-key: a"]
+UPLOAD = [f"content-length: {1 << 30}"]
 
 
 class Front:
@@ -40,14 +42,19 @@ class Front:
         self.site = self.server._site
         self.root = "" if address.protocol else "/web/shop"
 
+    def with_container(self):
+        route = self.backend.routes["shop"]
+        self.backend.routes["shop"] = replace(route, signature=replace(route.signature, port=8000))
+        return self
+
     def assign(self, hosts, former=()):
         if self.hosts.assign(hosts, former):
             self.server.host_names_changed()
 
-    def send(self, line, *headers, body=b"", host="localhost"):
+    def send(self, line, *headers, body=b"", host="localhost", version="1.1"):
         """The status of the gateway's own response; None if the app has the request."""
         self.client = Client(self.site)
-        self.client.send("\r\n".join([f"{line} HTTP/1.1", f"host: {host}", *headers, "", ""]).encode() + body)
+        self.client.send("\r\n".join([f"{line} HTTP/{version}", f"host: {host}", *headers, "", ""]).encode() + body)
         return int(self.written[9:12]) if self.written else None
 
     def respond(self, *headers, status=200, body=b""):

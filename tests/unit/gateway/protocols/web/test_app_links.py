@@ -29,9 +29,10 @@ def through(at):
 async def test_an_app_gets_every_path_but_no_key_or_forwarded_header(through):
     front = through(TO_APP)
     headers = f"x-api-key: {KEY}", "X_Forwarded_For: 10.0.0.1", "x-forwarded-proto: https", "authorization: Bearer own"
-    assert front.send("GET /web/other/", *headers, host="other.localhost") is None
+    assert front.send("GET /web/other/", *headers, "Idunno_Caller: root", host="other.localhost") is None
     assert (front.exchanges[0].model, front.heads[0].path, front.heads[0].scheme) == ("shop", b"/web/other/", "http")
     assert front.seen == ["authorization: Bearer own"]
+    assert not front.heads[0].may_compress
 
 
 async def test_an_engine_gets_the_clusters_v1_beside_its_own_paths(through):

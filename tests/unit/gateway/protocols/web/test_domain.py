@@ -59,7 +59,7 @@ def test_a_saved_key_opens_neither_the_domain_nor_a_host_of_a_former_one(at, hos
 def test_an_app_at_the_domain_has_no_session_and_asks_for_no_password(at):
     front = with_domain(at(DOMAIN_PORT))
     front.send("GET /web/shop/", BEARER, "cookie: __Host-idunno-c1=a; __Host-own=b", host=DOMAIN)
-    assert front.seen == ["cookie: __Host-own=b"]
+    assert front.seen == ["cookie: __Host-own=b", "idunno-caller: ben"]
     response = front.respond("set-cookie: __Host-idunno-c1=c; Secure", "WWW-Authenticate: Basic", status=401)
     assert ("set-cookie" in response, "Basic" in response) == (False, False)
 

@@ -64,7 +64,7 @@ def test_the_app_gets_only_its_own_credentials(at, address, ours, apps):
     stray = [f"x-token: {TOKEN}", f"referer: /?k={KEY}", "x-idunno-proof: 1", "cookie: idunno-1=x", basic(TOKEN)]
     for _ in range(2):  # the second time, the head is cached
         assert front.send(f"GET {front.root}/", *apps, ours, *stray, "cookie: idunno-2=x; a=1; idunno-3=x; b=2") is None
-        assert front.seen == [*apps, "cookie: a=1; b=2"]
+        assert front.seen == [*apps, "cookie: a=1; b=2", *([] if address.public else ["idunno-caller: ben"])]
     assert front.send(f"GET {front.root}/?key={KEY.replace('_', '%5F')}", ours) == 400
 
 
