@@ -23,6 +23,7 @@ from idunno.runner.web.unsent import Unsent
 EVENT_BYTES: Final = 256 * 1024
 WHOLE_BYTES_MAX: Final = 8 * 1024 * 1024
 """A complete response of this size is one event, so that it cannot break off."""
+TOO_LONG: Final = "the response is longer than its Content-Length"
 _NO_EVENT: Final = (WebEvent(), b"")
 
 
@@ -78,7 +79,7 @@ class AppCall:
             return _NO_EVENT
         unsent, is_first, is_complete = self._unsent, not self.events, self.is_complete
         if bytes_max:
-            limit = min(bytes_max, WHOLE_BYTES_MAX)
+            limit = bytes_max if bytes_max < WHOLE_BYTES_MAX else WHOLE_BYTES_MAX  # `min` is slower
             if is_first and unsent.size > limit and not self._is_announced:
                 self._is_announced = True
                 return WebEvent(waiting=unsent.size), b""
@@ -121,7 +122,7 @@ class AppCall:
         if self._has_ended or message["type"] != ("http.response.body" if self.status else "http.response.start"):
             raise RuntimeError(f"the ASGI event {message['type']!r} is out of order")
         if not self.status:
-            self._start(message)
+            self._start(int(message["status"]), _plain_headers(message))
             return
         while self._unsent.size >= EVENT_BYTES:
             self._changed.clear()
@@ -130,7 +131,7 @@ class AppCall:
         if type(body) is not bytes:  # the app may reuse its buffer
             body = memoryview(body).tobytes()
         if len(body) > self._missing:
-            raise RuntimeError("the response is longer than its Content-Length")
+            raise RuntimeError(TOO_LONG)
         if not self._is_closed:
             self._unsent.add(body)
             self._missing -= len(body)
@@ -142,13 +143,9 @@ class AppCall:
             await asyncio.sleep(0)
             await asyncio.sleep(0)
 
-    def _start(self, message: Message) -> None:
-        if not 200 <= (status := int(message["status"])) <= 599:
+    def _start(self, status: int, headers: Headers) -> None:
+        if not 200 <= status <= 599:
             raise RuntimeError(f"{status} is not the status of a response")
-        headers = []
-        for name, value in message.get("headers", ()):
-            is_plain = type(name) is bytes and type(value) is bytes
-            headers.append((name, value) if is_plain else (bytes(name), bytes(value)))
         self.status, self.headers = status, headers
         for name, value in headers:
             if name.lower() == b"content-length" and value.isdigit():
@@ -156,3 +153,12 @@ class AppCall:
         if not self._is_closed:
             self.cancel_s = math.inf
         self._on_progress(self, True)
+
+
+def _plain_headers(start: Message) -> Headers:
+    """An app may give any iterables and buffers."""
+    headers = []
+    for name, value in start.get("headers", ()):
+        is_plain = type(name) is bytes and type(value) is bytes
+        headers.append((name, value) if is_plain else (bytes(name), bytes(value)))
+    return headers

@@ -64,6 +64,7 @@ from idunno.runner.interface.model import CallContext
 from idunno.runner.interface.web import WebApp
 from idunno.runner.web.app_threads import AppThreads
 from idunno.runner.web.call import AppCall
+from idunno.runner.web.compression import CompressingCall
 from idunno.runner.web.hold import RequestGate
 from idunno.runner.web.tunnels import AppTunnels
 
@@ -210,7 +211,8 @@ class WebServer:
             raise Exhausted(f"the app has {REQUESTS_MAX} open requests: try again later")
         if not request.tunnel:
             declared = is_declared(request, self._context.signature.route)
-            return AppCall(number, request, body, declared, self._on_progress)
+            kind = CompressingCall if request.may_compress else AppCall
+            return kind(number, request, body, declared, self._on_progress)
         if self._app.is_in_process:  # it has just replaced a version with a container
             raise ModelFailed("this version takes no WebSockets or large uploads: deploy it with `--container`")
         return self._tunnels.new_call(number, request, self._on_progress)

@@ -82,6 +82,7 @@ async def served(app, threads=0):
         gateway = Gateway(app, threads, page)
         try:
             yield gateway
+            await gateway.until_idle()  # else a thread may outlast the loop
         finally:
             await gateway.server._close_all()
             gateway.server._tick = lambda: None
