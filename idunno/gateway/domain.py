@@ -63,7 +63,7 @@ class DomainServers:
     def _open(self, port: DomainPort, listeners: list[socket.socket], state: ServeDomain) -> None:
         if port.is_tls:
             server: Server = self._new_server(Address(is_open=True, origins=state.origins, cluster=state.cluster))
-            tls = following_context(*state.fallback, by_name=self._certificates.find)
+            tls = following_context(*state.fallback, by_name=self._certificates.find, is_app_host=server.is_app_host)
         else:
             descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
             server, tls = Server(self._route_plain, time.time, descriptors // PLAIN_SHARE, PLAIN_BYTES_MAX), None

@@ -47,7 +47,7 @@ from idunno.gateway.control.messages import (
     encode,
 )
 from idunno.gateway.domain import DomainServers
-from idunno.gateway.http.tls import following_context
+from idunno.gateway.http.tls import HTTP_1, HTTP_2, following_context
 from idunno.gateway.inference.core.request import InferenceRequest, Stopping
 from idunno.gateway.inference.core.web_calls import WebCall
 from idunno.gateway.inference.dispatcher import Dispatcher
@@ -115,12 +115,10 @@ class Process:
         self._listen = listen
         self._host_names.own |= frozenset(listen.own_names)
         for address, listener in zip(listen.addresses, sockets, strict=True):
-            tls = None
+            tls, http = None, self._new_server(address)
             if address.is_open:
-                tls = following_context(
-                    listen.certificate, listen.key, "h2" if address.protocol == GRPC else "http/1.1"
-                )
-            http = self._new_server(address)
+                protocols = HTTP_2 if address.protocol == GRPC else HTTP_1
+                tls = following_context(listen.certificate, listen.key, protocols, is_app_host=http.is_app_host)
             self._servers.append(http)
             self._tasks.begin(self._accept_clients(http, listener, tls), "listening")
 
@@ -236,7 +234,7 @@ class Process:
         end_s = clock() + drain.app_grace_s - LAST_WORDS_S
         work = self._tasks.begin(self._finish_work(drain.app_grace_s), "drain")
         await asyncio.wait([work], timeout=drain.grace_s - LAST_WORDS_S)
-        while not work.done() and self._is_app_busy and clock() < end_s:
+        while not work.done() and (self._is_app_busy or self._is_transferring) and clock() < end_s:
             await asyncio.wait([work], timeout=IDLE_CHECK_S)
         if not work.done() or self._app_links.unused.is_set():
             fail_all()
@@ -251,10 +249,18 @@ class Process:
         self.ended.set()
 
     @property
+    def _has_work(self) -> bool:
+        return bool(self._rpcs.open) or self.dispatcher.is_busy or self.dispatcher.inbound.is_sending()
+
+    @property
     def _is_app_busy(self) -> bool:
         """A response that waits for a slow client has no step in the dispatcher."""
         calls = self.service.calls.open
         return self.dispatcher.is_app_busy or any(isinstance(one, WebCall) and one.pin is not None for one in calls)
+
+    @property
+    def _is_transferring(self) -> bool:
+        return any(server.is_transferring for server in (*self._servers, *self._domain.servers))
 
     async def _finish_work(self, within_s: float) -> None:
         """Wait for the requests of clients, then for those of the node and of other gateways."""
@@ -263,7 +269,7 @@ class Process:
         with self._app_links.pausing(self.dispatcher.is_idle):  # or an app that polls its target would never let it end
             while idle_checks < 2:  # between them the last responses leave, and batches on their way arrive
                 await asyncio.sleep(IDLE_CHECK_S)
-                idle_checks = 0 if self._rpcs.open or self.dispatcher.is_busy else idle_checks + 1
+                idle_checks = 0 if self._has_work else idle_checks + 1
 
 
 async def _run(control: int) -> None:

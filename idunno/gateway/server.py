@@ -74,7 +74,8 @@ class HttpServer(Server):
     ) -> None:
         service = service or InferenceService(backend, clock)
         needs_key = address.is_open or address.requires_keys
-        access = Access(keys or Keys(), clock, own_user, service.check_caught_up, None if needs_key else report_keyless)
+        report_keyless = None if needs_key else report_keyless
+        access = Access(keys or Keys(), clock, own_user, service.check_caught_up, report_keyless, wall_time=wall_time)
         self._access = access
         self.trust_proxies(address.trusted_proxies)
         clients, refusal = UserClients(access, connect), request.refusal
@@ -137,8 +138,8 @@ class HttpServer(Server):
             router if is_web_app else self._by_host.route,
             wall_time,
             connections_max=max(1, (descriptors - OTHER_DESCRIPTORS) // share),
-            # However many addresses there are, each has room for the largest body.
-            bytes_max=max(config.BODY_BYTES_MAX, min(config.MEMORY_BYTES_MAX, memory) // share),
+            # However many addresses there are, an app's share has room for the largest body.
+            bytes_max=max(config.BODY_BYTES_MAX * 3 // 2, min(config.MEMORY_BYTES_MAX, memory) // share),
         )
         self._site.refusal, self._site.needs_key = refusal, needs_key
         self._site.is_key_valid = lambda key: access.keys.is_valid(key, clock())

@@ -14,6 +14,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, Protocol, TypeAlias, cast
 
+from idunno.base.sockets.delivery import Delivery, reset_on_close
 from idunno.ipc.inference import TunnelFrame
 from idunno.ipc.websockets import Framing
 
@@ -35,7 +36,11 @@ LINK_S: Final = 8.0
 STALLED_S: Final = 300.0
 """How long a reader may take nothing. Meanwhile nobody would notice that its writer has left."""
 CLOSING_S: Final = 10.0
-"""How long it may take for the last bytes."""
+"""How long a peer that has all bytes may take to close."""
+CLOSING_PAUSE_S: Final = 70.0
+"""How long it may take nothing of the last bytes."""
+CHECKS: Final = 4
+"""Of its progress, within CLOSING_S."""
 
 Receiver: TypeAlias = Callable[[TunnelFrame, bytes], None]
 
@@ -115,7 +120,7 @@ class Splice(asyncio.BufferedProtocol):
         self._close_frame, self._written, self._read = close_frame, Framing(), Framing()
         self._transport = cast(asyncio.Transport, None)  # until connection_made
         self._is_full = self._is_draining = False
-        self._deadline: asyncio.TimerHandle | None = None
+        self._timer: asyncio.TimerHandle | None = None  # while it is full or closing
 
     @property
     def _is_closing(self) -> bool:
@@ -171,10 +176,30 @@ class Splice(asyncio.BufferedProtocol):
         self._flow.close(is_complete=False)
         self._transport.abort()
 
-    def _abort_after(self, seconds: float | None) -> None:
-        if self._deadline is not None:
-            self._deadline.cancel()
-        self._deadline = None if seconds is None else asyncio.get_running_loop().call_later(seconds, self.abort)
+    def _watch(self, pause_s: float | None) -> None:
+        """Abort once the peer has taken nothing for `pause_s`. None: stop watching."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if pause_s is not None:
+            loop = asyncio.get_running_loop()
+            delivery = Delivery(self._transport, loop.time())
+            self._timer = loop.call_later(CLOSING_S / CHECKS, self._check_progress, delivery, pause_s)
+
+    def _check_progress(self, delivery: Delivery, pause_s: float) -> None:
+        loop = asyncio.get_running_loop()
+        delivery.update(loop.time())
+        is_sending = self._is_full or delivery.unsent > 0
+        if delivery.quiet_s < (pause_s if is_sending else CLOSING_S):
+            self._timer = loop.call_later(CLOSING_S / CHECKS, self._check_progress, delivery, pause_s)
+            return
+        if is_sending:
+            reset_on_close(self._transport)
+        self.abort()
+
+    @property
+    def is_transferring(self) -> bool:
+        return self._timer is not None
 
     # -- called by the transport -------------------------------------------------------------------
 
@@ -183,11 +208,11 @@ class Splice(asyncio.BufferedProtocol):
         self._transport.set_write_buffer_limits(READ_BYTES)
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._abort_after(None)
+        self._watch(None)
         self._flow.close(is_complete=True)  # a reset may follow a close message, which must arrive
 
     def eof_received(self) -> None:
-        self._abort_after(CLOSING_S)
+        self._watch(CLOSING_PAUSE_S)
         self._flow.close(is_complete=True)
 
     def get_buffer(self, sizehint: int) -> memoryview:
@@ -205,10 +230,10 @@ class Splice(asyncio.BufferedProtocol):
     def pause_writing(self) -> None:
         self._is_full = True
         if not self._is_closing:
-            self._abort_after(STALLED_S)
+            self._watch(STALLED_S)
 
     def resume_writing(self) -> None:
         self._is_full = False
         if not self._is_closing:
-            self._abort_after(None)
+            self._watch(None)
             self._flow.return_credit()

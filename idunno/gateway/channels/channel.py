@@ -430,7 +430,9 @@ def _web_outcome(response: BatchResponse, data: bytes, version: int) -> WebRespo
         return from_code(refusal.code if refusal.code in PROCESS_ERROR_CODES else ModelFailed.code, refusal.text[:1000])
     if (event := response.web) is None or (event.status < 200 and not _may_lack_status(event, data)):
         return ModelFailed("the app's process sent a response that does not match the request")
-    return WebResponse(version, status=event.status, headers=event.headers, body=data, is_last=event.is_last)
+    return WebResponse(
+        version, status=event.status, headers=event.headers, body=data, is_last=event.is_last, waiting=event.waiting
+    )
 
 
 def _may_lack_status(event: WebEvent, data: bytes) -> bool:

@@ -149,6 +149,10 @@ class InboundPeers:
         self._is_draining = True
         self.announce(ProcessList([]))
 
+    def is_sending(self) -> bool:
+        """Whether `close` would cut off a response."""
+        return any(one.is_sending() for peer in self._peers.values() for one in peer.connections.values())
+
     def retain_nodes(self, nodes: Collection[str]) -> None:
         for node in sorted(self._peers.keys() - nodes):
             self._peers.pop(node).close()

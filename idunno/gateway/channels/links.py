@@ -15,6 +15,7 @@ from typing import Final, Protocol, TypeAlias, cast
 import msgspec
 
 from idunno.base.errors import DecodeError
+from idunno.base.sockets.delivery import Delivery
 from idunno.base.structs import message_decoder
 from idunno.gateway.control.messages import Predict, Predicted, encode
 from idunno.gateway.inference.core.request import RESPONSE_BYTES_MAX
@@ -29,6 +30,8 @@ UNAUTHENTICATED_BYTES_MAX: Final = 256
 HEAD_BYTES_MAX: Final = 4 * 1024 * 1024
 """A response may have an error text for each of its requests."""
 DATA_BYTES_MAX: Final = 2 * RESPONSE_BYTES_MAX
+STALLED_S: Final = 2.0
+"""A stopping gateway does not wait for a peer that has taken nothing for so long."""
 
 
 class Ticket(msgspec.Struct, frozen=True, tag="ticket"):
@@ -68,6 +71,16 @@ class LinkConnection(asyncio.BufferedProtocol):
         self.listener = listener
         self._frames = FrameDecoder(UNAUTHENTICATED_BYTES_MAX, 0)
         self._transport: asyncio.Transport | None = None
+        self._delivery: Delivery | None = None  # once it is asked for
+
+    def is_sending(self) -> bool:
+        """Whether bytes are on their way to the peer, and get further."""
+        if self._transport is None:
+            return False
+        now = asyncio.get_running_loop().time()
+        self._delivery = delivery = self._delivery or Delivery(self._transport, now)
+        delivery.update(now)
+        return delivery.unsent > 0 and delivery.quiet_s < STALLED_S
 
     def trust(self) -> None:
         """Raise the size limits, once the peer is authenticated as a gateway of this cluster."""

@@ -214,7 +214,8 @@ class Drain(msgspec.Struct, frozen=True, tag="drain"):
 
     grace_s: float
     app_grace_s: float
-    """What `grace_s` is extended to while an app has open requests or background work."""
+    """What `grace_s` is extended to while an app has open requests or background work, or a
+    client's body is on its way."""
 
 
 class GetStats(msgspec.Struct, frozen=True, tag="look"):

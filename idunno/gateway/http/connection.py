@@ -3,7 +3,8 @@
 # Rule 1: callbacks only. A task and a future for each request would cost a third of the speed.
 # Rule 2: responses are sent in the order of their requests.
 # Rule 3: every size and wait that a client controls has a limit (config.py), and all its buffers
-#         are counted (memory.py). Reading pauses while a limit is reached.
+#         are counted (memory.py). Reading pauses while a limit is reached. intake.py times a slow
+#         body, and output.py a slow reader.
 # Rule 4: a head (request line and headers) that is byte for byte in the cache is not parsed again.
 #         Most clients repeat theirs for hours, and parsing is a fifth of a small request's work.
 # Rule 5: a refused request gets its response before the connection closes; its body is discarded.
@@ -13,19 +14,20 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
-import struct
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Final, cast
 
 import httptools
 
 from idunno.base.errors import DecodeError, Exhausted, IdunnoError, InternalError, InvalidArgument, TooLarge
+from idunno.base.sockets.delivery import Delivery, keep_alive
 from idunno.gateway.http import config, cors, heads
 from idunno.gateway.http.errors import TooSlow
 from idunno.gateway.http.heads import FOR_APP, HEAD_END, HTTP_1_0, STREAMS_EARLY
-from idunno.gateway.http.request import JSON, PUBLIC_HOST, REASONS, Handler, Request
+from idunno.gateway.http.intake import Intake
+from idunno.gateway.http.output import PIECE_BYTES, Output
+from idunno.gateway.http.request import JSON, REASONS, Handler, Request
 from idunno.gateway.http.site import Site
 from idunno.gateway.http.uploads import BUFFER_BYTES, Upload
 
@@ -36,14 +38,20 @@ _NO_ADDRESS: Final[tuple[str, int]] = "", 0
 
 
 class Connection(asyncio.Protocol):
+    has_chunks = True
+    """False: the transport marks the end of a response."""
+
     def __init__(self, site: Site) -> None:
         self.site = site
         self.client = ""  # its address
         self.addresses = _NO_ADDRESS, _NO_ADDRESS  # host and port of the client, and of this server
         self._transport = cast(asyncio.Transport, None)  # until connection_made
+        self.output = cast(Output, None)  # likewise
         self._parser = httptools.HttpRequestParser(self)
         self._in_flight: deque[Request] = deque()  # in the order of their responses
         self._incoming: Request | None = None
+        self._intake: Intake | None = None  # of its body, unless that comes in one read
+        self._is_refused = False  # the incoming request, whose body is only read to keep the connection
         self._last_parsed: Request | None = None  # the last request whose headers were in the data just read
         self._body_parts: list[bytes] = []  # of the incoming body, after its first part
         self._body_bytes = 0  # of the incoming request
@@ -51,9 +59,8 @@ class Connection(asyncio.Protocol):
         self._fed_bytes = 0  # of the incoming request, after its first read; of an upload, after its last part
         self._since = site.now  # when the incoming request began, or the connection became idle
         self._is_reading = True
-        self._waits_for_room = False
-        self._owes_continue = False
-        self._unsent_bytes: int | None = None  # the write buffer's size while writing is paused
+        self._is_upload_full = self._owes_continue = False
+        self._has_keepalive = False
         self._is_closing = False  # no more requests are taken
         self._has_unread = False  # the remainder of a refused request may still arrive
         self._has_unread_upload = False  # that remainder is of a web app's large upload
@@ -67,19 +74,22 @@ class Connection(asyncio.Protocol):
     # -- called by the transport -------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)
-        site = self.site
+        site, transport = self.site, cast(asyncio.Transport, transport)
+        self._attach(transport, Delivery(transport, site.now))
         site.connections.add(self)
+        if len(site.connections) > site.connections_max:
+            self.fail(Exhausted(f"there are {site.connections_max} connections already: try again later"))
+            if not transport.is_closing():
+                transport.close()  # at once, because descriptors are scarce
+
+    def _attach(self, transport: asyncio.Transport, delivery: Delivery) -> None:
+        self._transport, self.output = transport, Output(transport, self.site, delivery)
         client, server = map(transport.get_extra_info, ("peername", "sockname"))
         self.addresses = (client or _NO_ADDRESS)[:2], (server or _NO_ADDRESS)[:2]  # the client may have left
         self.client = self.addresses[0][0]
-        if len(site.connections) > site.connections_max:
-            self._fail(Exhausted(f"there are {site.connections_max} connections already: try again later"))
-            self._transport.close()  # at once, because descriptors are scarce
 
     def connection_lost(self, error: Exception | None) -> None:
-        site = self.site
-        site.remove(self)
+        self.site.remove(self)
         self._is_closing = True
         if self._incoming is not None:
             self._cut_off_incoming()
@@ -88,10 +98,10 @@ class Connection(asyncio.Protocol):
         self._deferred.clear()
         self.may_stream = None
         del self._parser  # it holds this connection, which only the collector would free
-        if self._unsent_bytes is not None:
-            site.memory.free(self._unsent_bytes)
+        self.output.release()
         for request in abandoned:
-            site.memory.free(request.size)
+            request.account.free(request.size)
+            request.size = 0
             if request.on_disconnect is not None and not request.is_over:
                 request.on_disconnect()
             request.on_disconnect, request.on_drain, request.response = None, None, b""
@@ -115,7 +125,7 @@ class Connection(asyncio.Protocol):
                 data = (heads.without_upgrade(request) if request else b"") + data[upgrade.args[0] :]
             except httptools.HttpParserCallbackError as error:
                 log.exception("a request made the server fail", exc_info=error.__context__ or error)
-                return self._fail(InternalError("internal error in idunno: see the node's log"))
+                return self.fail(InternalError("internal error in idunno: see the node's log"))
             except httptools.HttpParserError as error:
                 return self._on_parse_error(error)
         return self._after_reading(data)
@@ -128,36 +138,44 @@ class Connection(asyncio.Protocol):
             return
         allowance = BUFFER_BYTES if self._incoming.upload else 10 * self._body_bytes
         if self._fed_bytes > config.HEAD_BYTES_MAX + allowance:
-            self._fail(heads.too_large())  # a line that has not ended yet is in the parser, which has no limits
+            self.fail(heads.too_large())  # a line that has not ended yet is in the parser, which has no limits
+        elif self._intake is None and self._incoming.handler is not None and not self._is_refused:
+            self._intake = Intake(self._incoming)
 
     def eof_received(self) -> bool:
         """The client sends no more, but may still read: True keeps the connection for that."""
         if self._streaming is not None:  # no client half-closes in the middle of a response
+            self.abort()
+            return False
+        if not self._transport.can_write_eof():  # TLS closes both directions
             return False
         self._is_half_closed = self._is_closing = True
         if self._incoming is not None:
-            self._fail(DecodeError(f"the request is cut off after {self._body_bytes} bytes of its body"))
-        return bool(self._in_flight) and self._probe_client(self._in_flight[0])
+            self.fail(DecodeError(f"the request is cut off after {self._body_bytes} bytes of its body"))
+        if self._in_flight:
+            return self._probe_client(self._in_flight[0])
+        if self.output.is_full:
+            self._close()
+        return self.output.is_full
 
     def _probe_client(self, request: Request) -> bool:
         """A closed client looks like a half-closed one until it is sent a byte. All responses begin
-        with the same byte, and on loopback the reset comes at once."""
+        with the same byte, and on loopback the reset comes at once. Else the sweep finds it."""
         found = self._transport.get_extra_info("socket")
         if found is None or request.response is not None or request is self._prefix_sent:
             return True
         self._prefix_sent = request
-        self._transport.write(b"H")
+        self.output.write(b"H")
         return not self._transport.is_closing() and not found.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
 
     def pause_writing(self) -> None:
-        self._unsent_bytes = self._transport.get_write_buffer_size()
-        self.site.memory.add(self._unsent_bytes)
-        self._since = self.site.now
+        self.output.on_pause()
         self._update_reading()
 
     def resume_writing(self) -> None:
-        unsent, self._unsent_bytes = self._unsent_bytes, None
-        self.site.memory.free(unsent or 0)
+        self.output.on_resume()
+        if self.output.is_full:
+            return
         self._flush()
         self._update_reading()
         if self._streaming is not None and self._streaming.on_drain is not None:
@@ -171,8 +189,9 @@ class Connection(asyncio.Protocol):
         if len(self._in_flight) >= config.IN_FLIGHT_MAX:  # they came in one piece
             self._is_closing = self._has_unread = True
             return
-        self._incoming = Request(self, self.site.clock())
+        self._incoming = Request(self, self.site.memory.common.small, self.site.clock())
         self._body_bytes = self._fed_bytes = 0
+        self._is_refused = False
         self._since = self.site.now
 
     def on_url(self, part: bytes) -> None:
@@ -197,9 +216,9 @@ class Connection(asyncio.Protocol):
             return None
         request = self._incoming
         if self._check_head_size and heads.size_of(request) > config.HEAD_BYTES_MAX:
-            return self._fail(heads.too_large())
+            return self.fail(heads.too_large())
         if b"host" not in request.headers and self._parser.get_http_version() == "1.1":
-            return self._fail(InvalidArgument("the request has no Host header"))
+            return self.fail(InvalidArgument("the request has no Host header"))
         request.method = self._parser.get_method()
         headers = request.headers
         if b"upgrade" in headers and self._parser.should_upgrade():
@@ -217,8 +236,8 @@ class Connection(asyncio.Protocol):
             self._last_parsed = None if is_upload else request
         except IdunnoError as error:
             if size > config.UNREAD_BYTES_MAX or b"expect" in headers or b"transfer-encoding" in headers:
-                return self._fail(error)
-            refusal = error
+                return self.fail(error)
+            refusal, self._is_refused = error, True
             request.handler = lambda request: request.refuse(refusal)
         if b"expect" in headers:
             self._owes_continue = headers[b"expect"].lower() == b"100-continue"
@@ -226,22 +245,26 @@ class Connection(asyncio.Protocol):
             request.upload = Upload(self._on_upload_full)
             self.hold(request, BUFFER_BYTES)
             request.handle(request.handler)
-        elif size and not request.is_public:
-            if self.site.memory.take(size):
-                request.size = size
-            else:
-                self.site.memory.wait(size, lambda: self._on_memory_granted(request, size))
-                self._waits_for_room = True
-                self._update_reading()
+        elif size and not request.is_public and not self._is_refused:
+            self._reserve(request, size)
         if self._owes_continue:
             self._send_continue()
         return None
+
+    def _reserve(self, request: Request, size: int) -> None:
+        if size > config.SMALL_BYTES:
+            request.account = request.account.share.bodies
+        if request.account.take(size):
+            request.size = size
+        else:
+            self._intake = Intake(request)
+            self._intake.reserve(size)
 
     def _on_large_head(self, request: Request) -> None:
         try:
             request.handler = self.site.router(request)
         except IdunnoError as error:
-            return self._fail(error if FOR_APP in request.headers else _body_too_large())
+            return self.fail(error if FOR_APP in request.headers else _body_too_large())
         self._owes_continue = request.headers.get(b"expect", b"").lower() == b"100-continue"
         self._on_large_body(request)
         return self._send_continue() if self._owes_continue else None
@@ -249,7 +272,9 @@ class Connection(asyncio.Protocol):
     def _on_large_body(self, request: Request) -> None:
         """The body is too large to buffer. Only a web app's handler may take it as it arrives."""
         if FOR_APP not in request.headers or request.handler is None:
-            return self._fail(_body_too_large())
+            return self.fail(_body_too_large())
+        self._end_intake()
+        request.move_to(request.account.share.small)
         request.upload = Upload(self._on_upload_full)
         for part in (request.body, *self._body_parts):
             request.upload.add(part)
@@ -262,8 +287,10 @@ class Connection(asyncio.Protocol):
         request = self._incoming
         if request is None:
             return
+        self._body_bytes += len(part)
+        if self._is_refused:
+            return
         if request.upload is not None:
-            self._body_bytes += len(part)
             self._fed_bytes = 0
             request.upload.add(part)
             return
@@ -271,20 +298,19 @@ class Connection(asyncio.Protocol):
             self._body_parts.append(part)
         else:
             request.body = part
-        self._body_bytes += len(part)
-        if self._body_bytes > request.size and not self._waits_for_room:  # no Content-Length
-            memory = self.site.memory
-            memory.add(self._body_bytes - request.size)
-            request.size = self._body_bytes
-            bytes_max = config.CHUNKED_BYTES_MAX if STREAMS_EARLY in request.headers else config.BODY_BYTES_MAX
-            if self._body_bytes > bytes_max:
-                self._on_large_body(request)
-            elif memory.is_full or (request.size > config.PUBLIC_SMALL_BYTES and self._crowds_out_others(request)):
-                self._fail(Exhausted("too many request bytes are in flight: try again later"))
+        if self._body_bytes > request.size and not (self._intake and self._intake.needs):
+            self._count_unreserved(request)
 
-    def _crowds_out_others(self, request: Request) -> bool:
-        """Strangers at a public host share this address's memory with callers who have keys."""
-        return PUBLIC_HOST in request.headers and not self.site.memory.is_half_free_without(request.size)
+    def _count_unreserved(self, request: Request) -> None:
+        """For a body without a length, and for that of a stranger, who may only announce it."""
+        self.hold(request, self._body_bytes - request.size)
+        bytes_max = config.CHUNKED_BYTES_MAX if STREAMS_EARLY in request.headers else config.BODY_BYTES_MAX
+        memory = request.account.memory
+        if request.size > bytes_max:
+            self._on_large_body(request)
+        elif self._intake or memory.used > memory.half:
+            self._intake = self._intake or Intake(request)
+            self._intake.on_grown()
 
     def on_message_complete(self) -> None:
         request = self._incoming
@@ -292,6 +318,11 @@ class Connection(asyncio.Protocol):
             return None
         self._incoming = None
         self._owes_continue = False
+        if self._intake is not None:
+            if self._intake.is_waiting:  # but it has come all the same
+                self.hold(request, self._intake.needs)
+                self._is_closing |= bool(self._in_flight)  # or pipelined ones would have no limit
+            self._end_intake()
         if self._body_parts:
             request.body = b"".join([request.body, *self._body_parts])
             self._body_parts = []
@@ -320,10 +351,11 @@ class Connection(asyncio.Protocol):
         head = site.heads.get(raw)
         if head is None or not end or len(body) != head.body_size or in_flight >= config.IN_FLIGHT_MAX:
             return False
-        if not site.memory.take(head.body_size):
+        method, target, headers, handler, size, siblings, account = head
+        if not account.take(size):
             return False
-        request = Request(self, site.clock())
-        request.method, request.target, request.headers, handler, request.size, siblings = head
+        request = Request(self, account, site.clock())
+        request.method, request.target, request.headers, request.size = method, target, headers, size
         request.body, request.handler = body, handler
         if not in_flight:
             request.siblings, handler = siblings, siblings.handler or handler
@@ -356,7 +388,7 @@ class Connection(asyncio.Protocol):
                 *(status, REASONS.get(status, b""), kind, self.site.common, len(body), headers, sent),
             )
         request.response = response[1:] if request is self._prefix_sent else response
-        if self._in_flight[0] is request and self._unsent_bytes is None:
+        if self._in_flight[0] is request and not self.output.is_full:
             self._flush()
         else:
             self.hold(request, len(response))
@@ -381,26 +413,28 @@ class Connection(asyncio.Protocol):
         """Begin a streamed response to the first request in flight. `head`: its status line and
         headers. `sized`: the start of a body whose length follows from `head`."""
         head += request.id_header + request.note_header
-        self._is_chunked = sized is None and HTTP_1_0 not in request.headers
+        self._is_chunked = sized is None and self.has_chunks and HTTP_1_0 not in request.headers
         if self._is_chunked:
             head += b"transfer-encoding: chunked\r\n"
         elif sized is None:
             self._is_closing = True
+            self.output.reset_unless_closed()
         if self.site.origins:
             head += cors.response_headers(self.site.origins, request.headers)
         if (self._is_closing and len(self._in_flight) == 1) or request is self._incoming:
             head += b"connection: close\r\n"
         elif HTTP_1_0 in request.headers:
             head += b"connection: keep-alive\r\n"
-        self._transport.write(b"%b\r\n%b" % (head[1:] if request is self._prefix_sent else head, sized or b""))
+        self.charge_output(request)
+        self.output.write(b"%b\r\n%b" % (head[1:] if request is self._prefix_sent else head, sized or b""))
         self._prefix_sent = self._streaming = request
 
     def stream(self, request: Request, piece: bytes) -> bool:
         if request.is_over or self._transport.is_closing() or request.method == b"HEAD":
             return False
         if piece:  # an empty chunk would end the response
-            self._transport.write(b"%x\r\n%b\r\n" % (len(piece), piece) if self._is_chunked else piece)
-        return self._unsent_bytes is None
+            self.output.write(b"%x\r\n%b\r\n" % (len(piece), piece) if self._is_chunked else piece)
+        return not self.output.is_full
 
     def end_stream(self, request: Request) -> None:
         if request is self._incoming:
@@ -413,7 +447,7 @@ class Connection(asyncio.Protocol):
 
     def hand_over(self, protocol: asyncio.BaseProtocol, head: bytes) -> None:
         """Send the head of a 101, and give the transport away. Raises DecodeError."""
-        is_busy = self._incoming is not None or len(self._in_flight) != 1 or self._unsent_bytes is not None
+        is_busy = self._incoming is not None or len(self._in_flight) != 1 or self.output.is_full
         if is_busy or self._is_closing or self._transport.is_closing():
             raise DecodeError("the handshake was not alone on its connection: send nothing more until its response")
         self._in_flight[0].response = b""
@@ -424,20 +458,32 @@ class Connection(asyncio.Protocol):
 
     def hold(self, request: Request, size: int) -> None:
         """Count more bytes for a request, until its response is sent."""
-        request.size += size
-        self.site.memory.add(size)
+        if self._in_flight or self._incoming:  # else the client has left
+            request.size += size
+            request.account.add(size)
+
+    def charge_output(self, request: Request) -> None:
+        """What waits for the client counts among the responses of this request's app or model."""
+        self.output.charge(request.account.share.responses, is_keyless=request.is_public)
 
     def _flush(self) -> None:
-        in_flight = self._in_flight
+        in_flight, output = self._in_flight, self.output
         was_full = len(in_flight) >= config.IN_FLIGHT_MAX
-        while in_flight and self._unsent_bytes is None:
+        while in_flight and not output.is_full:
             request = in_flight[0]
-            if request.response is None:
+            if (response := request.response) is None:
                 break
             in_flight.popleft()
+            if len(response) <= PIECE_BYTES:
+                self._transport.write(response)
+            else:
+                request.response = b""
+                self.charge_output(request)
+                output.write(response)
+            if output.reserved:
+                output.reserve(0)
             if request.size:
-                self.site.memory.free(request.size)
-            self._transport.write(request.response)
+                request.account.free(request.size)
         if not in_flight:
             self._since = self.site.now
             if self._owes_continue:
@@ -449,7 +495,7 @@ class Connection(asyncio.Protocol):
         if was_full:
             self._update_reading()
 
-    def _fail(self, error: IdunnoError) -> None:
+    def fail(self, error: IdunnoError) -> None:
         """Refuse the incoming request, and accept no others."""
         request = self._stop_reading()
         if FOR_APP in request.headers and request.on_disconnect is not None:  # rule 6
@@ -459,19 +505,26 @@ class Connection(asyncio.Protocol):
 
     def _cut_off_incoming(self) -> Request:
         """The incoming request, whose body will never be complete, becomes the last in flight."""
-        request, self._incoming = self._incoming or Request(self), None
+        request, self._incoming = self._incoming or Request(self, self.site.memory.common.small), None
+        self._end_intake()
         if request.upload is not None:
             request.upload.end(is_complete=False)
         if request not in self._in_flight:
             self._in_flight.append(request)
         return request
 
+    def _end_intake(self) -> None:
+        intake, self._intake = self._intake, None
+        if intake is not None:
+            intake.end()
+            self._update_reading()
+
     def _stop_reading(self) -> Request:
         """Discard whatever else arrives. Returns the incoming request, which is the last one."""
         request = self._cut_off_incoming()
         self._has_unread_upload = request.upload is not None and FOR_APP in request.headers
         self._body_parts = []
-        self._waits_for_room = self._owes_continue = False
+        self._is_upload_full = self._owes_continue = False
         self._is_closing = self._has_unread = True
         self._update_reading()
         return request
@@ -480,38 +533,34 @@ class Connection(asyncio.Protocol):
         if self._is_closing:  # it came after the last request
             self._has_unread = True
         else:
-            self._fail(DecodeError(f"this is not an HTTP/1.1 request: {error}"))
+            self.fail(DecodeError(f"this is not an HTTP/1.1 request: {error}"))
 
     def _send_continue(self) -> None:
         """Send 100 Continue when it is this request's turn."""
         is_first = not self._in_flight or self._in_flight[0] is self._incoming
         if is_first and not self._waits_for_room and self._incoming is not None:
             self._owes_continue = False
-            self._transport.write(CONTINUE)
+            self.output.write(CONTINUE)
 
     # -- flow control and closing ------------------------------------------------------------------
 
-    def _on_memory_granted(self, request: Request, size: int) -> bool:
-        """Called when there is room for the body. Returns whether `request` still needs it."""
-        if self._incoming is not request:
-            return False
-        request.size = size
-        self._waits_for_room = False
-        self._since = self.site.now
+    @property
+    def _waits_for_room(self) -> bool:
+        return self._is_upload_full or (self._intake is not None and self._intake.is_waiting)
+
+    def on_room(self) -> None:
+        """The incoming body has got room in memory, or has begun to wait for it."""
         if self._owes_continue:
             self._send_continue()
         self._update_reading()
-        return True
 
     def _on_upload_full(self, is_full: bool) -> None:
-        if self._waits_for_room and not is_full:
-            self._since = self.site.now
-        self._waits_for_room = is_full
+        self._is_upload_full = is_full
         self._update_reading()
 
     def _update_reading(self) -> None:
         """Pause or resume reading."""
-        is_busy = self._waits_for_room or self._unsent_bytes is not None or len(self._in_flight) >= config.IN_FLIGHT_MAX
+        is_busy = self._waits_for_room or self.output.is_full or len(self._in_flight) >= config.IN_FLIGHT_MAX
         should_read = not self._is_half_closed and (not is_busy or self._is_closing)
         if should_read is not self._is_reading and not self._transport.is_closing():
             self._is_reading = should_read
@@ -521,11 +570,12 @@ class Connection(asyncio.Protocol):
                 self._transport.pause_reading()
 
     def _close(self) -> None:
-        if self._has_unread and not self._is_half_closed and self._transport.can_write_eof():
-            self._since = self.site.now
-            self._transport.write_eof()
-        elif self._is_half_closed or not self._has_unread_upload:  # TLS has no half-close
-            self._transport.close()
+        if self._is_half_closed or not self._has_unread:
+            self.output.close()
+        elif not self._has_unread_upload:
+            self.output.close(config.LINGER_S)
+        elif self._transport.can_write_eof():  # after the close of TLS, the client could send no more
+            self.output.close(config.UPLOAD_LINGER_S)
 
     def refusal(self, error: IdunnoError) -> tuple[int, bytes, bytes]:
         """Status, body and type of the response to a refused request."""
@@ -539,12 +589,11 @@ class Connection(asyncio.Protocol):
                 self._close()
 
     def abort(self) -> None:
-        is_old = self._streaming is not None and HTTP_1_0 in self._streaming.headers
-        if is_old and not self._transport.is_closing() and (found := self._transport.get_extra_info("socket")):
-            # Such a client takes a close for the end of the body, so it gets a reset.
-            with suppress(OSError, ValueError):  # the socket is closed already
-                found.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-        self._transport.abort()
+        self.output.drop()
+
+    @property
+    def is_transferring(self) -> bool:
+        return self._intake is not None or self.output.is_sending
 
     def _may_go_on(self, streaming: Request) -> bool:
         """Any stream ends with its key."""
@@ -554,24 +603,32 @@ class Connection(asyncio.Protocol):
 
     def check_timeouts(self) -> None:
         """Close the connection of a slow or idle client. Called periodically."""
-        waited = self.site.now - self._since
         if self._streaming is not None and not self._may_go_on(self._streaming):
-            self.abort()
-        elif self._unsent_bytes is not None:
-            unsent = self._transport.get_write_buffer_size()
-            if unsent != self._unsent_bytes:
-                self.site.memory.add(unsent - self._unsent_bytes)
-                self._unsent_bytes, self._since = unsent, self.site.now
-            elif waited > config.UNSENT_S:
-                self.abort()
-        elif self._incoming is not None:
-            allowed = config.SLOW_S + self._body_bytes / config.BODY_BYTES_PER_S
-            if waited > allowed and not self._waits_for_room:
-                self._fail(TooSlow(f"the request did not arrive within {allowed:.0f} s"))
-        elif not self._in_flight:
-            linger_s = config.UPLOAD_LINGER_S if self._has_unread_upload else config.LINGER_S
-            if waited > (linger_s if self._is_closing else config.IDLE_S):
-                self._transport.close()
+            return self.abort()
+        output = self.output
+        is_unwatched = self._is_half_closed or not self._is_reading
+        output.check(is_due=is_unwatched or self._since >= output.delivery.checked_at)
+        if self._in_flight and not self._has_keepalive:
+            self._has_keepalive = True
+            keep_alive(self._transport)
+        if self._incoming is not None:
+            self._check_incoming()
+        elif not self._in_flight and not output.is_sending:
+            idle_s = self.site.now - max(self._since, output.delivery.since)
+            if idle_s > (config.UPLOAD_LINGER_S if self._has_unread_upload else config.IDLE_S):
+                output.close()
+        return None
+
+    def _check_incoming(self) -> None:
+        is_read = self._is_reading and not self._owes_continue
+        if self._transport.is_closing():
+            return
+        if self._intake is not None:
+            self._intake.check(self._body_bytes, is_read=is_read)
+        elif not is_read:
+            self._since = self.site.now
+        elif self.site.now - self._since > config.SLOW_S:
+            self.fail(TooSlow(f"the request did not arrive within {config.SLOW_S:g} s"))
 
 
 def _body_too_large() -> TooLarge:

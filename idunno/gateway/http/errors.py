@@ -38,6 +38,12 @@ class UnsupportedEncoding(InvalidArgument):
     http_status = 415
 
 
+class Misdirected(InvalidArgument):
+    """This connection does not serve the request's host."""
+
+    http_status = 421
+
+
 class HeadTooLarge(InvalidArgument):
     """The request line and headers exceed their limit."""
 

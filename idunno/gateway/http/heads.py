@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from idunno.gateway.http import config
 from idunno.gateway.http.errors import HeadTooLarge
+from idunno.gateway.http.memory import Account
 from idunno.gateway.http.request import Handler, Request, Siblings
 
 HEADS_KEPT: Final = 1000
@@ -35,6 +36,7 @@ class Head(NamedTuple):
     handler: Handler
     body_size: int
     siblings: Siblings
+    account: Account
 
 
 def cache(request: Request, data: bytes) -> None:
@@ -49,7 +51,7 @@ def cache(request: Request, data: bytes) -> None:
     if len(site.heads) >= HEADS_KEPT:
         site.forget_heads()
     siblings = site.siblings.setdefault(_CONTENT_LENGTH.sub(b"", raw), Siblings())
-    site.heads[raw] = Head(request.method, request.target, headers, request.handler, size, siblings)
+    site.heads[raw] = Head(request.method, request.target, headers, request.handler, size, siblings, request.account)
 
 
 def is_handshake(request: Request) -> bool:

@@ -2,8 +2,9 @@
 from __future__ import annotations
 
 import asyncio
+import html
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, TypeAlias
 
@@ -17,6 +18,7 @@ from idunno.wire.http_keys import UNLIMITED
 if TYPE_CHECKING:
     from idunno.gateway.access.core.keys import KeyState
     from idunno.gateway.http.connection import Connection
+    from idunno.gateway.http.memory import Account
     from idunno.gateway.http.uploads import Upload
 
 log: Final = logging.getLogger(__name__)
@@ -24,6 +26,17 @@ log: Final = logging.getLogger(__name__)
 JSON: Final = b"application/json"
 """Without a charset: some clients show an error's text only for exactly this type."""
 TEXT: Final = b"text/plain; charset=utf-8"
+HTML: Final = b"text/html; charset=utf-8"
+PAGE: Final = """<!doctype html>
+<html lang="en"><meta name="viewport" content="width=device-width"><title>{title}</title>
+<h1>{title}</h1>
+<p>{text}</p>
+"""
+PAGE_HEADERS: Final = b"cache-control: no-store\r\ncontent-security-policy: default-src 'none'\r\n"
+SIGN_IN: Final = (
+    "This app is private. Reload the page, and sign in with any user name and your key as the password. "
+    "If you have no valid key, ask the app's owner for one."
+)
 RETRY_AFTER: Final = b"retry-after: 1\r\n"
 BASIC_CHALLENGE: Final = b'www-authenticate: Basic realm="idunno: any user name, and your key as the password"\r\n'
 APP_HOST: Final = b":app"
@@ -31,6 +44,8 @@ APP_HOST: Final = b":app"
 has this name."""
 PUBLIC_HOST: Final = b":public"
 """A second mark, if that host needs no key."""
+NO_HOST: Final = b":unknown"
+"""Marks those of a request for a host name that is not served."""
 DOMAIN_HOST: Final = b":domain"
 """Marks those of a request for the cluster's domain itself, which needs a key at every address."""
 REASONS: Final = {status.value: status.phrase.encode() for status in HTTPStatus} | {
@@ -55,11 +70,12 @@ class Request:
 
     __slots__ = (
         *("began", "body", "connection", "handler", "headers", "id_header", "method", "note_header", "on_disconnect"),
-        *("on_drain", "response", "siblings", "size", "target", "upload", "user", "key", "rights", "lines"),
+        *("on_drain", "response", "siblings", "size", "target", "upload", "user", "key", "rights", "lines", "account"),
     )
 
-    def __init__(self, connection: Connection, began: float = 0.0) -> None:
+    def __init__(self, connection: Connection, account: Account, began: float = 0.0) -> None:
         self.connection = connection
+        self.account = account  # it has counted `size`
         self.began = began  # when its first byte came
         self.user = ""  # the owner of the request's key
         self.key: KeyState | None = None
@@ -114,6 +130,8 @@ class Request:
             is_for_app = APP_HOST in self.headers
             if site.below is not None and not is_for_app and self.target.startswith(site.below[0]):
                 status, body, kind, headers = site.below[1](self, error)
+            elif is_for_person(self.headers):
+                status, body, kind, headers = error.http_status, refusal_page(error), HTML, PAGE_HEADERS
             else:
                 status, body, kind = self.connection.refusal(error)
             headers += BASIC_CHALLENGE if is_for_app and status == 401 else error_headers(error)
@@ -169,6 +187,15 @@ class Request:
         """Whether the request has a response, or the client left."""
         return self.response is not None
 
+    def use_share(self, name: str) -> None:
+        """Its bytes count for this app or model. Call it before its body is read."""
+        self.account = self.account.memory.share(name).small
+
+    def move_to(self, account: Account) -> None:
+        before, self.account = self.account, account
+        account.add(self.size)
+        before.free(self.size)
+
     def replace_body(self, body: bytes) -> None:
         """Continue with a decoded body."""
         self.connection.hold(self, len(body))
@@ -184,6 +211,19 @@ the request."""
 def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
     """Status, body and type of the response."""
     return error.http_status, msgspec.json.encode({"error": str(error), "code": error.code}), JSON
+
+
+def is_for_person(headers: Mapping[bytes, bytes]) -> bool:
+    """Whether a browser shows the response, at an app's host or at an unknown one."""
+    accepted = headers.get(b"accept", b"")
+    is_java = b"image/gif" in accepted  # its URL connections ask for HTML by default
+    return (APP_HOST in headers or NO_HOST in headers) and b"text/html" in accepted and not is_java
+
+
+def refusal_page(error: IdunnoError) -> bytes:
+    title = f"{error.http_status} {REASONS.get(error.http_status, b'').decode()}"
+    text = SIGN_IN if error.http_status == 401 else str(error)
+    return PAGE.format(title=title, text=html.escape(text)).encode(errors="replace")
 
 
 def error_headers(error: IdunnoError) -> bytes:

@@ -51,7 +51,7 @@ class Router:
 
     def __init__(self, routes: Iterable[HttpRoute], guard: Guard) -> None:
         self._guard = guard
-        self._cache: dict[tuple[bytes, bytes, bytes | None], Handler] = {}
+        self._cache: dict[tuple[bytes, bytes, bytes | None], tuple[Handler, str]] = {}
         self._actions: dict[tuple[str, ...], dict[str, Action]] = {}
         for route in routes:
             self._actions.setdefault(tuple(route.path.strip("/").split("/")), {})[route.method] = route.action
@@ -59,20 +59,24 @@ class Router:
     def __call__(self, request: Request) -> Handler:
         headers = request.headers
         key = (request.method, request.target, headers.get(b"host"))
-        handler = self._cache.get(key)
-        if handler is None:
+        found = self._cache.get(key)
+        if found is None:
             self._guard.check_host(headers)
-            handler = self._find_handler(request)
+            found = self._find_handler(request)
             if len(self._cache) >= CACHED_MAX:
                 self._cache.clear()
-            self._cache[key] = handler
+            self._cache[key] = found
+        handler, model = found
+        if model:
+            request.use_share(model)
         if b"origin" in headers or b"sec-fetch-site" in headers:
             self._guard.check_origin(request)
         if b"content-encoding" in headers:
             return decompressing(handler, headers[b"content-encoding"])
         return handler
 
-    def _find_handler(self, request: Request) -> Handler:
+    def _find_handler(self, request: Request) -> tuple[Handler, str]:
+        """With the model that the path names, or ""."""
         path = request.target.partition(b"?")[0].decode(errors="replace")
         parts = [unquote(part) for part in path.strip("/").split("/")]
         method = request.method.decode()
@@ -83,7 +87,7 @@ class Router:
             action = actions.get("GET" if method == "HEAD" else method)
             if action is None:
                 raise MethodNotAllowed(method, path[:80], ", ".join(actions))
-            return partial(action, **names)
+            return partial(action, **names), names.get("model", "")
         raise NoRoute(f"there is no route {path[:80]!r}: see /docs or /openapi.json")
 
 

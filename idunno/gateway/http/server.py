@@ -6,13 +6,15 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 from email.utils import formatdate
+from functools import partial
 from ssl import SSLContext
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from idunno.gateway.control.messages import Readiness
 from idunno.gateway.http import config
 from idunno.gateway.http.connection import Connection
 from idunno.gateway.http.memory import Memory
+from idunno.gateway.http.output import PIECE_BYTES
 from idunno.gateway.http.request import Router
 from idunno.gateway.http.site import Site
 
@@ -20,6 +22,8 @@ BACKLOG: Final = 1024
 ACCEPTORS: Final = 8
 """Copies of a listening socket. The loop takes one connection from each in a turn, and under load a
 turn is so long that with a single one new clients would wait for seconds."""
+TLS_SHUTDOWN_S: Final = 7 * 86_400.0
+"""At this timeout, TLS discards what is unsent. A connection's own checks end it (output.py)."""
 
 
 class Server:
@@ -44,14 +48,27 @@ class Server:
         loop = asyncio.get_running_loop()
         if self._timer is None:
             self._sweep(loop)
-        times: dict[str, Any] = (
-            {} if tls is None else {"ssl_handshake_timeout": config.SLOW_S, "ssl_shutdown_timeout": config.LINGER_S}
-        )
+        options: dict[str, Any] = {"protocol_factory": partial(self._connection, self._site)}
+        if tls is not None:
+            options = {"ssl": tls, "ssl_handshake_timeout": config.SLOW_S, "ssl_shutdown_timeout": TLS_SHUTDOWN_S}
+            options["protocol_factory"] = partial(_TlsStart, self._choose_protocol)
         for copy in [listener, *(listener.dup() for _ in range(ACCEPTORS - 1))]:
-            made = await loop.create_server(
-                lambda: self._connection(self._site), sock=copy, backlog=BACKLOG, ssl=tls, **times
-            )
-            self._servers.append(made)
+            self._servers.append(await loop.create_server(sock=copy, backlog=BACKLOG, **options))
+
+    def is_app_host(self, name: str) -> bool:
+        return self._site.is_app_host(name.encode())
+
+    @property
+    def is_transferring(self) -> bool:
+        """Whether a body is on its way from or to a client."""
+        return any(connection.is_transferring for connection in self._site.connections)
+
+    def _choose_protocol(self, negotiated: str | None) -> asyncio.Protocol:
+        if negotiated != "h2" or self._connection is not Connection:
+            return self._connection(self._site)
+        from idunno.gateway.http2.pages import PageConnection  # most gateways never need h2
+
+        return PageConnection(self._site)
 
     def set_readiness(self, readiness: Readiness) -> None:
         self._site.is_unready = readiness.is_stopping
@@ -64,22 +81,41 @@ class Server:
         site.is_unready = site.is_stopping = True
         for server in self._servers:
             server.close()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(within_s):
-                if site.connections or site.needs_key:  # one in its TLS handshake is not listed yet
-                    await asyncio.sleep(config.LAST_REQUEST_S)
-                for connection in list(site.connections):
-                    connection.shut_down()
-                while site.connections:
-                    site.drained.clear()
-                    await site.drained.wait()
-        for connection in list(self._site.connections):
-            connection.abort()
-        if self._timer is not None:
-            self._timer.cancel()
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(within_s):
+                    await self._drain()
+        finally:  # also if it is cancelled: the end of the process would look like that of a body
+            for connection in list(site.connections):
+                connection.abort()
+            if self._timer is not None:
+                self._timer.cancel()
+
+    async def _drain(self) -> None:
+        site = self._site
+        if site.connections or site.needs_key:  # one in its TLS handshake is not listed yet
+            await asyncio.sleep(config.LAST_REQUEST_S)
+        for connection in list(site.connections):
+            connection.shut_down()
+        while site.connections:
+            site.drained.clear()
+            await site.drained.wait()
 
     def _sweep(self, loop: asyncio.AbstractEventLoop) -> None:
         self._site.set_time(loop.time(), formatdate(self._wall_time(), usegmt=True))
+        self._timer = loop.call_later(config.SWEEP_S, self._sweep, loop)
         for connection in list(self._site.connections):
             connection.check_timeouts()
-        self._timer = loop.call_later(config.SWEEP_S, self._sweep, loop)
+
+
+class _TlsStart(asyncio.Protocol):
+    """Gives a connection to the protocol that its handshake has agreed on."""
+
+    def __init__(self, choose: Callable[[str | None], asyncio.Protocol]) -> None:
+        self._choose = choose
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        protocol = self._choose(transport.get_extra_info("ssl_object").selected_alpn_protocol())
+        transport.set_protocol(protocol)
+        cast(asyncio.Transport, transport).set_write_buffer_limits(PIECE_BYTES // 2)  # the default is 512 KiB
+        protocol.connection_made(transport)

@@ -5,7 +5,7 @@ import asyncio
 import time
 from collections import Counter
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from idunno.base.errors import IdunnoError
 from idunno.gateway.http.memory import Memory
@@ -13,8 +13,19 @@ from idunno.gateway.http.request import JSON, Request, Router, Siblings, refusal
 
 if TYPE_CHECKING:
     from idunno.gateway.access.core.keys import KeyState
-    from idunno.gateway.http.connection import Connection
     from idunno.gateway.http.heads import Head
+
+
+class Served(Protocol):
+    """A connection of any protocol, as its server sees it."""
+
+    @property
+    def is_transferring(self) -> bool:
+        """Whether a body is on its way, in either direction."""
+
+    def check_timeouts(self) -> None: ...
+    def shut_down(self) -> None: ...
+    def abort(self) -> None: ...
 
 
 class Site:
@@ -22,7 +33,7 @@ class Site:
 
     def __init__(self, router: Router, memory: Memory, clock: Callable[[], float] = time.monotonic) -> None:
         self.router, self.memory, self.clock = router, memory, clock
-        self.connections: set[Connection] = set()
+        self.connections: set[Served] = set()
         self.connections_max = 0
         self.sockets = 0  # the connections that have become WebSockets
         self.errors = Counter[int]()  # responses, by their status
@@ -44,7 +55,7 @@ class Site:
         self.drained = asyncio.Event()  # set when a stopping server has no connection left
         self.set_time(0.0, "")
 
-    def remove(self, connection: Connection) -> None:
+    def remove(self, connection: Served) -> None:
         self.connections.discard(connection)
         if self.is_stopping and not self.connections:
             self.drained.set()

@@ -9,11 +9,8 @@ from collections.abc import Callable
 from typing import Final
 
 from idunno.base.errors import DecodeError
-from idunno.base.tasks import is_set_within
-from idunno.gateway.http.errors import TooSlow
 
 BUFFER_BYTES: Final = 1024 * 1024
-SILENT_S: Final = 30.0
 
 
 class Upload:
@@ -45,13 +42,12 @@ class Upload:
 
     async def read(self, size: int) -> bytes:
         """At most `size` bytes, and none at the end. It always lets other tasks run. Raises
-        DecodeError if the body is cut off, TooSlow."""
+        DecodeError if the body is cut off, as it is at the connection's timeout."""
         await asyncio.sleep(0)
-        if not self._pieces and self._is_complete is None:
+        while not self._pieces and self._is_complete is None:
             self._on_full(False)
             self._changed.clear()
-            if not await is_set_within(self._changed, SILENT_S):
-                raise TooSlow(f"no more of the request has arrived for {SILENT_S:g} s")
+            await self._changed.wait()
         if self._is_complete is False:
             raise DecodeError("the request is cut off")
         if not self._pieces:

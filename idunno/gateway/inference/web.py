@@ -59,6 +59,10 @@ class WebClientRequest(ClientRequest):
     def on_pinned(self, call: WebCall, pin: Pin) -> None:
         """For a request with a tunnel: this process has its call."""
 
+    def event_bytes(self, call: WebCall) -> int:
+        """As in WebCall. 0: the process chooses."""
+        return 0
+
     def target(self) -> Target:
         return self._web_head.method, self._web_head.path
 
@@ -78,6 +82,7 @@ class WebClientRequest(ClientRequest):
         self.operation = call = WebCall(self.service.calls, self, head, self._begin)
         if head.tunnel:
             call.on_pinned = self.on_pinned
+        call.event_bytes = self.event_bytes
         call.start()
 
     def done(self, outputs: Outputs) -> None:

@@ -2,6 +2,7 @@
 # implements common/interface.py.
 from __future__ import annotations
 
+from importlib.util import find_spec
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
@@ -21,6 +22,11 @@ MLFLOW: Final = "mlflow:"
 """Before a model's name: idunno's own routes, and MLflow's for that model at the root."""
 WEB_APP: Final = "web:"
 """Before a model's name: only that web app, at the root."""
+
+
+def has_grpc() -> bool:
+    """Whether its extra is installed."""
+    return find_spec("google") is not None and find_spec("google.protobuf") is not None
 
 
 def check_protocol(name: str) -> None:

@@ -9,12 +9,11 @@ import re
 import socket
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
-from importlib.util import find_spec
 from typing import Final
 
 from idunno.base.errors import Conflict, InvalidArgument
 from idunno.base.installing.python import extra_command
-from idunno.gateway.protocols.registry import GRPC
+from idunno.gateway.protocols.registry import GRPC, has_grpc
 from idunno.node.directory.config import HttpAddress, NodeConfig, http_addresses, parse_address
 from idunno.node.system.bind_host import bind_host
 
@@ -35,7 +34,7 @@ def parse_served(options: Sequence[str], nodes: int) -> Served:
         ports = range(int(match[3]), int(match[4] or match[3]) + 1)
         if not 1 <= len(ports) <= nodes:
             raise InvalidArgument(f"--serve {text}: a range has one port for each node, so 1 to {nodes} ports")
-        if match[1] == GRPC and find_spec("h2") is None:
+        if match[1] == GRPC and not has_grpc():
             raise InvalidArgument(f"--serve {text} needs an extra: run `{extra_command('grpc')}`")
         for addresses, port in zip(served, ports, strict=False):
             if port in ports_of(served):

@@ -6,7 +6,6 @@ import asyncio
 import socket
 from collections.abc import Collection
 from contextlib import ExitStack
-from importlib.util import find_spec
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
@@ -25,7 +24,7 @@ from idunno.features.secrets.service.key_ring import KeyRing
 from idunno.gateway.control.messages import Address, Listen, Readiness
 from idunno.gateway.http.cors import parse_origins
 from idunno.gateway.http.tls import http_context
-from idunno.gateway.protocols.registry import GRPC, WEB_APP
+from idunno.gateway.protocols.registry import GRPC, WEB_APP, has_grpc
 from idunno.node.directory.config import NodeConfig, http_addresses, parse_address
 from idunno.node.directory.keyless import keyless_problem
 from idunno.node.domain.listeners import DomainListeners
@@ -103,7 +102,7 @@ class Serving:
         InvalidArgument for a bad certificate."""
         config = self._config
         protocols = [one.protocol for one in http_addresses(config.http)]
-        if GRPC in protocols and find_spec("h2") is None:
+        if GRPC in protocols and not has_grpc():
             raise InvalidArgument(f"an address for {GRPC} needs an extra: run `{extra_command('grpc')}`")
         sockets = listen(config.http, None if config.http_require_keys else self._claims)
         self._on_loopback = loopback_warnings(config.name, config.http, sockets)

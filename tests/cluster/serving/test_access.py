@@ -10,7 +10,6 @@ import socket
 import ssl
 import struct
 from contextlib import closing
-from importlib.util import find_spec
 
 import pytest
 
@@ -18,6 +17,7 @@ from idunno.features.doctor.core.findings import Facts, of_machines
 from idunno.gateway.control.messages import Address
 from idunno.gateway.inference.core.breaker import FAILURES
 from idunno.gateway.protocols.hydro.routes import id_of
+from idunno.gateway.protocols.registry import has_grpc
 from idunno.node.directory.config import HTTP_ADDRESSES_MAX
 from idunno.node.gateway import probes
 from tests.cluster.harness import Cluster, CommandFailed, free_ports, listens, until
@@ -25,7 +25,7 @@ from tests.cluster.serving.support import children
 
 pytestmark = pytest.mark.cluster
 
-KINDS = ["own", "boat", "clipper", "hydro", "mlbuffet", "torchserve", *(["grpc"] if find_spec("h2") else [])]
+KINDS = ["own", "boat", "clipper", "hydro", "mlbuffet", "torchserve", *(["grpc"] if has_grpc() else [])]
 MARKER = "Zq7MARKER"
 ECHO = """
 import os, sys

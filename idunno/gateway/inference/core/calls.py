@@ -43,7 +43,9 @@ from idunno.models.signature import Signature
 ATTEMPTS_MAX: Final = 2
 """The call itself may have killed the process."""
 PAUSE_S: Final = 60.0
-"""How long a client may leave no room for the next event."""
+"""How long a client may leave no room for the next event, unless its transport times it."""
+KEEP_ALIVE_S: Final = 20.0
+"""How often the process is told to keep the call of such a transport's slow client."""
 GRACE_S: Final = 1.0
 """After a step's deadline, the dispatcher has this long to report what the step waited for."""
 SWEEP_S: Final = 0.5
@@ -118,7 +120,11 @@ class Calls:
             if step.deadline + GRACE_S < now and not step.finished:
                 step.failed(step.call.timeout_error())
         for call in list(self.open):
-            if call.paused_at is not None and now - call.paused_at > PAUSE_S:
+            paused_s = 0.0 if call.paused_at is None else now - call.paused_at
+            if call.request.times_its_client and paused_s > KEEP_ALIVE_S:
+                call.paused_at = now
+                call.keep_alive()
+            elif paused_s > PAUSE_S:
                 call.finish(DeadlineExceeded(f"the client has not read the stream for {PAUSE_S:g} s"))
 
 
@@ -207,6 +213,11 @@ class OpenCall:
         self.paused_at = None
         if self.poller is not None:
             self.poller.wake()
+
+    def keep_alive(self) -> None:
+        """Its process must keep it, although the client has no room."""
+        if self.poller is not None:
+            self.poller.keep_alive()
 
     def cancel(self) -> None:
         """The next poll closes it in its process, also if it has ended."""
@@ -318,7 +329,11 @@ class Poller:
             self._pending.withdraw()  # it is still queued, and would make a chunk for nobody
             self._poll()
 
-    def _poll(self) -> None:
+    def keep_alive(self) -> None:
+        if self._pending is None:
+            self._poll(even_if_paused=True)
+
+    def _poll(self, *, even_if_paused: bool = False) -> None:
         poll, self._pending = Poll({}, [], []), None
         for number, call in list(self._open.items()):
             if call.request.finished:
@@ -330,7 +345,7 @@ class Poller:
                 poll.paused.append(number)
         if not self._open and not poll.cancelled:
             del self._calls.pollers[self._key]
-        elif not (self._first.is_generator and poll.paused):
+        elif even_if_paused or not (self._first.is_generator and poll.paused):
             self._cancelled = poll.cancelled
             self._pending = StepRequest(self._first, encode(poll), self._on_outcome, self._key)
             self._calls.submit(self._pending)

@@ -183,6 +183,8 @@ class InferenceRequest:
     is_background = False
     """No client waits for it. So an application's SLO and default do not apply, and its failure
     does not count for the circuit breaker."""
+    times_its_client = False
+    """Its transport drops a client that reads nothing, so its stream may pause for any time."""
     wants_blocks = False
     """Its response can hold infinities, so an application keeps those of its last stage."""
     row_errors = False

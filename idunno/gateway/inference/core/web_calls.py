@@ -38,6 +38,7 @@ class WebResponse(Outputs, frozen=True, gc=False, kw_only=True):
     headers: Headers
     body: bytes
     is_last: bool = True
+    waiting: int = 0  # as in WebEvent
 
 
 NOT_REPEATED: Final = "the request may have taken effect, and is not repeated"
@@ -50,7 +51,7 @@ class AppLost(ModelFailed):
 class WebStepRequest(InferenceRequest):
     __slots__ = ("call", "can_read_logs", "is_unrepeatable", "pin", "web_step")
 
-    def __init__(self, call: WebCall, step: Step, deadline: float) -> None:
+    def __init__(self, call: WebCall, step: Step, deadline: float, bytes_max: int = 0) -> None:
         request, pin = call.request, call.pin
         head, data = (None, b"") if pin else (call.head, call.body.content)
         self.call, self.pin, self.can_read_logs, self.is_unrepeatable = call, pin, request.can_read_logs, False
@@ -62,6 +63,7 @@ class WebStepRequest(InferenceRequest):
             process=pin.process if pin else 0,
             sequence=call.events,
             request=head,
+            bytes_max=bytes_max,
         )
         content = StreamStep(data, message=message)
         super().__init__(request.model, content, client=request.client, deadline=deadline, version=call.version)
@@ -83,6 +85,8 @@ class WebCall(OpenCall):
 
     on_pinned: Callable[[WebCall, Pin], None] | None = None
     """Called once it is known which process has the unfinished call."""
+    event_bytes: Callable[[WebCall], int] | None = None
+    """Returns the limit on the data of the next event. Raises Exhausted to end the call."""
 
     def __init__(
         self, calls: Calls, request: InferenceRequest, head: WebRequest, on_head: Callable[[WebResponse], None]
@@ -91,6 +95,7 @@ class WebCall(OpenCall):
         super().__init__(calls, request, request.content, "open")
         self.head, self._on_head, self.may_repeat, self.version = head, on_head, False, 0
         self.pin: Pin | None = None  # while a process is known to have the call
+        self.waiting = 0  # the bytes that its process has ready
         self._step: WebStepRequest | None = None  # whose outcome it waits for
         calls.open.add(self)
 
@@ -107,6 +112,9 @@ class WebCall(OpenCall):
         self.paused_at = None
         if self._step is None and self.pin is not None:
             self._submit("next")
+
+    def keep_alive(self) -> None:
+        self.resume()  # it asks for as little as the client has room for
 
     def cancel(self) -> None:
         self.request.finished = True
@@ -157,7 +165,7 @@ class WebCall(OpenCall):
         return error
 
     def _on_event(self, event: WebResponse) -> None:
-        request = self.request
+        request, self.waiting = self.request, event.waiting
         if request.finished or (event.is_last and not self.events):
             return self.finish(event)
         if event.status:
@@ -176,7 +184,12 @@ class WebCall(OpenCall):
                 self.finish(RequestTimedOut())
                 return
             deadline = self.calls.clock() + DEADLINE_S
-        self._step = WebStepRequest(self, step, deadline)
+        try:
+            bytes_max = 0 if self.event_bytes is None else self.event_bytes(self)
+        except Exhausted as error:
+            super().finish(error)
+            return
+        self._step = WebStepRequest(self, step, deadline, bytes_max)
         self.calls.backend.submit(self._step)
 
     def _close(self) -> None:

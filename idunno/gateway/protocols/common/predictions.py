@@ -8,10 +8,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from idunno.base.errors import IdunnoError, InvalidArgument, NotReady
+from idunno.base.errors import Exhausted, IdunnoError, InvalidArgument, NotReady
 from idunno.base.text import join_notes
 from idunno.features.tracing.core.propagation import from_headers
 from idunno.gateway.applications.core.runs import ApplicationResponse
+from idunno.gateway.http.config import SMALL_BYTES
+from idunno.gateway.http.output import CROWDED
 from idunno.gateway.http.request import Handler, Request
 from idunno.gateway.inference.core.cache import max_age
 from idunno.gateway.inference.core.calls import Answered
@@ -37,6 +39,8 @@ class HttpPrediction(ClientRequest):
     """A protocol subclasses this, and implements `write`."""
 
     __slots__ = ("note", "request")
+
+    times_its_client = True
 
     def __init__(
         self,
@@ -75,6 +79,9 @@ class HttpPrediction(ClientRequest):
 
     def respond(self, outputs: Outputs) -> None:
         self.request.id_header = self.service.history.header % self.number
+        if self.request.account.share.responses.used and not self._has_room_for(outputs):
+            self.request.refuse(Exhausted(CROWDED))
+            return
         if (key := self.request.key) is not None:
             if type(outputs) is Answered:
                 key.prompt_tokens += outputs.ending.prompt_tokens
@@ -87,6 +94,15 @@ class HttpPrediction(ClientRequest):
         if outputs.note:
             set_note(self.request, outputs.note)
         self.write(outputs)
+
+    def _has_room_for(self, outputs: Outputs) -> bool:
+        """A large response is given up if slow readers hold the model's share, and the request can
+        be repeated."""
+        size = sum(map(len, outputs.values)) + sum(len(tensor.data) for tensor in outputs.tensors)
+        may_have_effects = self.endpoint.route.has_network or not self.endpoint.route.version
+        if size <= SMALL_BYTES or may_have_effects or self.has_streamed:
+            return True
+        return self.request.account.share.responses.make_room(0)
 
     def begin_events(self, note: str = "") -> bool:
         """Send the headers of server-sent events, with the notes that are known by now. Returns

@@ -21,12 +21,14 @@ from idunno.gateway.http.proxies import TrustedProxies
 from idunno.gateway.http.request import DOMAIN_HOST, Request
 from idunno.gateway.inference.core.calls import OpenCall
 from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs
+from idunno.gateway.inference.core.web_calls import WebCall
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.inference.web import WebClientRequest, WebResponse
 from idunno.gateway.protocols.web.core.caching import as_private
 from idunno.gateway.protocols.web.core.forwarding import client_headers
 from idunno.gateway.protocols.web.core.headers import caller_header, for_client
 from idunno.gateway.protocols.web.core.redirects import checked_location
+from idunno.gateway.protocols.web.event_sizes import event_bytes
 from idunno.models.hosted.web import Headers, WebRequest, is_heartbeat
 
 UNAVAILABLE: Final = "the app cannot respond now: for the reason, run `idunno status` or `idunno trace X-REQUEST-ID`"
@@ -56,6 +58,8 @@ class Exchange(WebClientRequest):
         *("_check_access", "_cookie_line", "_has_body", "_has_sent", "_head", "_last_byte", "_left", "_request"),
         "_root",
     )
+
+    times_its_client = True
 
     def __init__(
         self, service: InferenceService, request: Request, endpoint: ModelEndpoint, check: CheckAccess
@@ -89,6 +93,9 @@ class Exchange(WebClientRequest):
         self._root = head.root_path.encode()
         request.on_disconnect, request.on_drain = self.cancel, self.resume
         self.submit(replace(head, headers=headers, scheme=scheme, client=client, server=server))
+
+    def event_bytes(self, call: WebCall) -> int:
+        return event_bytes(self._request, call)
 
     def send_head(self, status: int, headers: Headers) -> None:
         try:

@@ -24,7 +24,7 @@ from idunno.gateway.control.messages import Address, AppHost
 from idunno.gateway.http import cors
 from idunno.gateway.http.guard import ADD_NAME, Guard, check_page, host_name, is_address
 from idunno.gateway.http.heads import NEVER_CACHED
-from idunno.gateway.http.request import APP_HOST, DOMAIN_HOST, PUBLIC_HOST, TEXT, Handler, Request, Router
+from idunno.gateway.http.request import APP_HOST, DOMAIN_HOST, NO_HOST, PUBLIC_HOST, TEXT, Handler, Request, Router
 from idunno.gateway.http.router import Action
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.registry import WEB_APP
@@ -213,4 +213,5 @@ def _has_basic_key(request: Request) -> bool:
 
 
 def _refuse(error: type[IdunnoError], text: str, request: Request) -> Handler:
+    request.headers[NO_HOST] = b""
     raise error(text)

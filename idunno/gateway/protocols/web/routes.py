@@ -72,6 +72,7 @@ class WebRouter:
         headers, key = for_app(request.lines or list(request.headers.items()))
         action = self._serve if self._is_public else self._admit(request, model, key)
         _check_supported(request)
+        request.use_share(model)
         if root and model and not path:  # the app's relative links and cookies would be those of /web/
             location = b"location: %b/%b%b\r\n" % (root.encode("latin-1"), mark, query)
             return lambda request: request.respond(b"", 307, TEXT, location)

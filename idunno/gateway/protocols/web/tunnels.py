@@ -8,18 +8,17 @@ Rule 2: `check` raises IdunnoError once the caller may no longer use the app. Th
 from __future__ import annotations
 
 import asyncio
-import socket
+import math
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
-from typing import Final, cast
+from typing import Final
 
 from idunno.base.errors import DeadlineExceeded, Exhausted, IdunnoError, NotReady
+from idunno.base.sockets.delivery import keep_alive
 from idunno.base.tasks import begin, is_set_within
-from idunno.gateway.http.connection import Connection
 from idunno.gateway.http.request import Request
 from idunno.gateway.http.site import Site
-from idunno.gateway.http.uploads import BUFFER_BYTES, SILENT_S, Upload
+from idunno.gateway.http.uploads import BUFFER_BYTES, Upload
 from idunno.gateway.inference.core.request import Outputs, Pin
 from idunno.gateway.inference.core.web_calls import AppLost, WebCall, WebResponse
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
@@ -32,8 +31,6 @@ from idunno.ipc.websockets import CLOSE_FOR_CLIENT
 
 SOCKETS_MAX: Final = 8_192
 """At one address. They also leave half of its connections to other requests."""
-KEEPALIVE_S: Final = 60
-"""With the kernel's nine probes, a lost client is noticed within about three minutes."""
 _BUFFER: Final = memoryview(bytearray(READ_BYTES))
 
 
@@ -73,8 +70,7 @@ class UploadExchange(TunnelExchange):
     @staticmethod
     def check_room(request: Request) -> None:
         """Raises Exhausted."""
-        memory = request.connection.site.memory
-        if not memory.is_half_free_without(request.size):
+        if not request.account.make_room(0, request.size):
             raise Exhausted("too many request bytes are in flight for another large upload: try again later")
 
     def on_pinned(self, call: WebCall, pin: Pin) -> None:
@@ -106,13 +102,13 @@ class UploadExchange(TunnelExchange):
 
     async def _read(self, upload: Upload) -> bytes:
         request, clock, timeout_s = self._request, self.service.clock, self.endpoint.deadline_s
-        self.deadline = clock() + SILENT_S + timeout_s
+        self.deadline = math.inf  # its connection times the client
         piece = await upload.read(PIECE_BYTES)
         self.started, self.deadline = clock(), clock() + timeout_s  # as for a buffered body
         self._check()
         if (surplus := min(len(piece), request.size - BUFFER_BYTES)) > 0:  # a chunked body's buffered start
             request.size -= surplus
-            request.connection.site.memory.free(surplus)
+            request.account.free(surplus)
         return piece
 
 
@@ -192,26 +188,17 @@ class ClientSocket(Splice):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        self._site.connections.add(cast(Connection, self))
+        self._site.connections.add(self)
         self._site.sockets += 1
-        _keep_alive(transport)
+        keep_alive(transport)  # an idle socket has no timeout
 
     def connection_lost(self, error: Exception | None) -> None:
         super().connection_lost(error)
         self._site.sockets -= 1
-        self._site.remove(cast(Connection, self))
+        self._site.remove(self)
 
     def check_timeouts(self) -> None:
         try:
             self._check()
         except IdunnoError:
             self.abort()
-
-
-def _keep_alive(transport: asyncio.BaseTransport) -> None:
-    """An idle socket has no timeout, so the kernel must notice a client that has vanished."""
-    if (found := transport.get_extra_info("socket")) is not None:
-        with suppress(OSError, ValueError):  # it is closed already
-            found.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            found.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_S)
-            found.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_S // 4)

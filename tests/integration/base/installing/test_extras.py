@@ -10,7 +10,7 @@ from tests.integration.base.installing.support import follow, python_without, ru
 
 CONNECTOR = "from idunno.connectors.registry import CONNECTORS; CONNECTORS[{!r}].load()"
 USES = {
-    "h2": "from idunno.node.admin.local_ports import parse_served; parse_served(['grpc@8500'], 1)",
+    "protobuf": "from idunno.node.admin.local_ports import parse_served; parse_served(['grpc@8500'], 1)",
     "obstore": CONNECTOR.format("s3"),
     "botocore": "from idunno.connectors.s3.client.settings import with_botocore; with_botocore('lenient', 'it')",
     "redis": CONNECTOR.format("redis"),

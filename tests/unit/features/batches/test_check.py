@@ -58,7 +58,7 @@ def test_the_limits_of_a_file(monkeypatch):
 
 
 async def read(fields, end=b"--b--\r\n"):
-    request = Request(None)
+    request = Request(None, None)
     request.headers[b"content-type"] = b"multipart/form-data; boundary=b"
     parts = (b'--b\r\nContent-Disposition: form-data; name="%b"\r\n\r\n%b\r\n' % field for field in fields)
     request.body = b"".join(parts) + end

@@ -155,7 +155,7 @@ async def written(transport):
 @pytest.mark.real_time
 async def test_every_route_with_each_kind_of_key(protocol, address, node_calls):
     if protocol == GRPC:
-        pytest.importorskip("h2")
+        pytest.importorskip("google.protobuf")
     site, section = Site(protocol, address), protocol.partition(":")[0] or "native"
     assert {line[1:] for line in declared() if line[0] == section} <= {route[:2] for route in site.server.routes}
     for route in site.server.routes:
@@ -222,7 +222,7 @@ def statuses_at(host, address):
 @pytest.mark.real_time
 async def test_at_the_host_of_an_app_other_protocols_have_no_route(protocol, node_calls):
     if protocol == GRPC:
-        pytest.importorskip("h2")
+        pytest.importorskip("google.protobuf")
     site = Site(protocol, "open")
     site.host_names.assign(HOSTS)
     site.host = "public.example"

@@ -235,42 +235,43 @@ def test_who_reads_nothing_for_long_is_cut_off(site: Site) -> None:
     client = Client(site)
     client.transport.buffered = 70_000
     client.connection.pause_writing()
-    site.set_time(1000 + config.UNSENT_S, DATE)
+    client.connection.check_timeouts()
+    site.set_time(1000 + config.PAUSE_S, DATE)
     client.transport.buffered = 60_000
     client.connection.check_timeouts()
-    site.set_time(1000 + 2 * config.UNSENT_S, DATE)
+    site.set_time(1000 + 2 * config.PAUSE_S, DATE)
     client.connection.check_timeouts()
     assert not client.transport.closed
-    site.set_time(1001 + 2 * config.UNSENT_S, DATE)
+    site.set_time(1001 + 2 * config.PAUSE_S, DATE)
     client.connection.check_timeouts()
     assert client.transport.closed
     client.leave()
     assert not site.memory.used
 
 
-@pytest.mark.parametrize("part", [b"GE", post("/a", b"x" * 10)[:-5], chunked("/a", b"123")[:-3]])
-def test_slow_senders_are_refused(site: Site, part: bytes) -> None:
+@pytest.mark.parametrize(
+    ("part", "limit_s"),
+    [
+        (b"GE", config.SLOW_S),
+        (post("/none", b"x" * 10)[:-5], config.SLOW_S),
+        (post("/a", b"x" * 10)[:-5], config.PAUSE_S),
+        (chunked("/a", b"123")[:-3], config.PAUSE_S),
+    ],
+)
+def test_silent_senders_are_refused(site: Site, part: bytes, limit_s: float) -> None:
     client = Client(site)
     client.send(part)
-    site.set_time(1000 + config.SLOW_S, DATE)
+    site.set_time(1000 + limit_s, DATE)
     client.connection.check_timeouts()
     assert not client.answers()
-    site.set_time(1001 + config.SLOW_S, DATE)
+    site.set_time(1001 + limit_s, DATE)
     client.connection.check_timeouts()
     assert [status for status, _, _ in client.answers()] == [408]
-    site.set_time(1010 + config.SLOW_S, DATE)
+    site.set_time(1010 + limit_s, DATE)
     client.connection.check_timeouts()  # nor does it end its side
     assert client.transport.closed
     client.leave()
     assert not site.memory.used
-
-
-def test_a_large_body_has_longer(site: Site) -> None:
-    client = Client(site)
-    client.send(post("/a", b"x" * config.BODY_BYTES_PER_S)[:-1])
-    site.set_time(1000.5 + config.SLOW_S, DATE)
-    client.connection.check_timeouts()
-    assert not client.answers()
 
 
 def test_idle_connections_end(site: Site, app: App) -> None:
@@ -326,8 +327,9 @@ def test_bodies_wait_for_room_in_their_order(app: App) -> None:
     assert not site.memory.used
 
 
-def test_bodies_of_unknown_length_are_refused_when_there_is_no_room(app: App) -> None:
+def test_bodies_of_unknown_length_are_refused_when_the_budget_is_exhausted(app: App) -> None:
     site = new_site(app, bytes_max=1000)
+    site.memory.share("other").bodies.add(1500)
     client = Client(site)
     client.send(chunked("/a", b"x" * 1001))
     assert [(status, headers["retry-after"]) for status, headers, _ in client.answers()] == [(429, "1")]

@@ -1,11 +1,12 @@
 # A body that its handler reads while it arrives.
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from idunno.base.errors import DecodeError, InvalidArgument
 from idunno.gateway.http import config
-from idunno.gateway.http.errors import TooSlow
 from idunno.gateway.http.uploads import BUFFER_BYTES
 from tests.unit.gateway.transport import Client, one_request
 
@@ -24,11 +25,12 @@ async def test_the_client_waits_for_the_reader_and_keeps_its_connection():
     client.connection.check_timeouts()
     assert not client.transport.is_reading
     assert len(await request.upload.read(2 * BUFFER_BYTES)) == BUFFER_BYTES
-    with pytest.raises(TooSlow):
-        await request.upload.read(1)
+    reading = asyncio.create_task(request.upload.read(BUFFER_BYTES))
+    assert not (await asyncio.wait([reading], timeout=1))[0]
     assert client.transport.is_reading
     client.send(bytes(2 * BUFFER_BYTES))
-    assert [len(await request.upload.read(BUFFER_BYTES)) for _ in range(3)] == [BUFFER_BYTES, BUFFER_BYTES, 0]
+    assert len(await reading) == BUFFER_BYTES
+    assert [len(await request.upload.read(BUFFER_BYTES)) for _ in range(2)] == [BUFFER_BYTES, 0]
     request.respond(b"stored")
     assert [body for _, _, body in client.answers()] == [b"stored"]
     assert (site.memory.used, client.transport.is_reading, client.transport.closed) == (0, True, False)

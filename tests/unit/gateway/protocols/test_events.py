@@ -2,6 +2,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 
 import msgspec
 import pytest
@@ -10,7 +11,7 @@ from idunno.base.errors import ModelFailed, NotReady
 from idunno.gateway.inference.core import calls
 from idunno.gateway.inference.core.breaker import FAILURES
 from idunno.gateway.inference.core.request import Chunk, Pin, RoundTrip
-from idunno.ipc.calls import Ending, Progress, decode_poll
+from idunno.ipc.calls import Ending, Poll, Progress, decode_poll
 from tests.support.fake_gateway import World
 from tests.unit.gateway.transport import Client
 
@@ -80,7 +81,7 @@ async def test_a_durable_request_is_not_streamed():
     assert world.steps() == []
 
 
-async def test_no_chunk_is_requested_while_the_client_has_no_room_and_that_wait_is_bounded():
+async def test_no_chunk_is_requested_while_the_client_has_no_room_but_its_call_is_kept():
     world = Streaming()
     world.open()
     world.client.connection.pause_writing()
@@ -92,8 +93,12 @@ async def test_no_chunk_is_requested_while_the_client_has_no_room_and_that_wait_
     assert world.steps() == ["open", "next"]
     world.now += calls.PAUSE_S + 1
     await asyncio.sleep(1)
-    assert world.steps() == ["open", "next", "close"]
-    assert b"event: error" in world.written()
+    keeping = world.predictions.asked[-1]
+    assert decode_poll(keeping.content.content) == Poll({}, [keeping.content.message.stream], [])
+    keeping.done(Chunk(3, (b"[]",)))
+    world.client.connection.resume_writing()
+    world.produce(b"3")
+    assert re.findall(rb"data: (.*)", world.written()) == [b"1", b"2", b"3"]
 
 
 async def test_streams_that_fail_after_a_chunk_do_not_open_the_circuit_breaker():

@@ -9,15 +9,16 @@ from urllib.parse import unquote
 
 import pytest
 
-pytest.importorskip("h2")
+pytest.importorskip("google.protobuf")
 import h2.connection
 import h2.events
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
 from idunno.gateway.control.messages import Address
 from idunno.gateway.http import config
+from idunno.gateway.http2.connection import LAST_STREAM
 from idunno.gateway.inference.core.request import DEADLINE_MAX_S
-from idunno.gateway.protocols.grpc.connection import LAST_STREAM, STREAMING_MAX, GrpcConnection
+from idunno.gateway.protocols.grpc.connection import STREAMING_MAX, GrpcConnection
 from idunno.gateway.protocols.grpc.messages import MESSAGES
 from idunno.gateway.protocols.grpc.routes import _as_binary_request
 from idunno.gateway.server import HttpServer
@@ -161,7 +162,7 @@ def test_host_and_key_are_checked_before_the_message() -> None:
 def test_a_slow_call_is_refused_and_a_cancelled_one_leaves_the_queue() -> None:
     client = Client(holds=True)
     client.send("ModelInfer", infer()[:9], ends=False)
-    client.site.now += 2 * config.SLOW_S
+    client.site.now += 1 + config.PAUSE_S
     client.server.check_timeouts()
     client.exchange()
     assert client.outcome()[0] == 4
@@ -302,6 +303,6 @@ def test_a_connection_has_few_calls_that_stream() -> None:
 
 def test_reflection_leaves_the_memory_to_callers_with_a_key() -> None:
     client = Client(is_open=True)
-    client.site.memory.add(config.MEMORY_BYTES_MAX // 2)
+    client.site.memory.common.small.add(config.MEMORY_BYTES_MAX // 2)
     client.send(REFLECT, framed("Reflect", list_services=""))
     assert client.outcome()[0] == 8

@@ -136,21 +136,23 @@ async def test_requests_that_shared_a_crashing_process_may_be_sent_again(api):
     assert [error_of(client) for client in clients] == [(503, "unavailable", "true")] * 2
 
 
-async def test_a_client_that_does_not_read_gets_no_events_and_is_ended_in_time(api):
+async def test_a_client_that_does_not_read_gets_its_events_later(api):
     api.feed({"n": 1})
     client = api.post()
     client.connection.pause_writing()
     api.serve()
     api.feed({"n": 2})
     api.serve()
-    assert events(client) == ['{"n":1}']
     for _ in range(4):
         api.now += PAUSE_S / 4 + 1
         await asyncio.sleep(1)
         api.serve()
+    assert (events(client), api.closed) == ([], [])
+    client.connection.resume_writing()
+    assert events(client) == ['{"n":1}']
     api.serve()
-    assert "error" in json.loads(events(client)[-1])
-    assert api.closed == [""]
+    api.serve()
+    assert events(client) == ['{"n":1}', '{"n":2}']
 
 
 async def test_a_process_that_does_not_respond_fails_its_requests(api):

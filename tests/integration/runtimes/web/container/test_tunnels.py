@@ -16,7 +16,7 @@ from idunno.gateway.access.core.keys import Key, Keys
 from idunno.gateway.channels import inbound, outbound
 from idunno.gateway.channels import tunnels as channel_tunnels
 from idunno.gateway.control.messages import AppHost
-from idunno.gateway.http import config, uploads
+from idunno.gateway.http import config
 from idunno.gateway.http.tls import own_context
 from idunno.gateway.inference.core.request import ModelRoute
 from idunno.gateway.inference.service import InferenceService
@@ -206,7 +206,7 @@ def test_requests_around_an_upload_keep_their_order(site):
     ids=["invalid", "silent", "trailer"],
 )
 def test_a_broken_upload_never_looks_complete(site, monkeypatch, rest, status):
-    monkeypatch.setattr(uploads, "SILENT_S", 30 if rest else 0.3)
+    monkeypatch.setattr(config, "PAUSE_S", 30 if rest else 0.3)
     with Wire(site.port, "POST /web/m/", {"Transfer-Encoding": "chunked"}) as wire:
         wire.socket.sendall(b"%x\r\n%b\r\n" % (2 * MIB, bytes(2 * MIB)))
         site.noted("begun")
@@ -310,7 +310,7 @@ def test_a_planned_end_sends_a_close_frame_and_waits_for_no_heartbeat(site, end)
         assert heartbeat.response()[0] == 200
         site.call(end, site)
         assert one.file.read() == b"\x88\x02\x03\xf4"
-        assert heartbeat.file.read(5) == (b"" if end is stop_server else b"0\r\n\r\n")
+        assert heartbeat.has_ended() if end is stop_server else heartbeat.file.read(5) == b"0\r\n\r\n"
         until(lambda: not site.there.dispatcher.is_busy, "the drain")
 
 

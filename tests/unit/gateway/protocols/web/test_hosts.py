@@ -180,5 +180,6 @@ def test_strangers_get_no_reasons_and_leave_memory_to_others(at):
     assert b"DATABASE" not in front.written
     front.site.memory = Memory(1_000_000)
     unfinished = [front.send("PUT /", "content-length: 900000", body=bytes(300_000), host=HOST) for _ in range(3)]
-    assert (unfinished, front.site.memory.used) == ([None, None, 429], 600_000)
+    assert (unfinished, front.client.transport.is_reading) == ([None] * 3, False)
     assert front.send("PUT /", "content-length: 1", body=b"x", host=HOST) is None
+    assert len(front.exchanges) == 2

@@ -1,0 +1,1 @@
+"""HTTP/2, for the pages of apps and for gRPC."""

@@ -1,0 +1,256 @@
+"""HTTP/2 at the hosts of web apps (decision 112).
+
+Rule 1: each stream is the transport of an ordinary Connection with one request. So that request is
+        routed and authorized by its own authority, and has all the usual limits.
+Rule 2: browsers reuse a connection for all names of its certificate. Those that are not an app's
+        get 421, after which the browser opens another connection.
+Rule 3: the end of a request is passed on only once the stream has ended with the right length.
+Rule 4: a stream that is not read gets no more window, but the connection always does.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Any, Final
+
+import h2.exceptions
+from h2.errors import ErrorCodes
+
+from idunno.base.errors import IdunnoError
+from idunno.base.sockets.delivery import Delivery
+from idunno.gateway.http.connection import Connection
+from idunno.gateway.http.errors import Misdirected
+from idunno.gateway.http.heads import HEAD_END
+from idunno.gateway.http.site import Site
+from idunno.gateway.http2.connection import WINDOW_BYTES, Http2Connection
+from idunno.gateway.http2.heads import request_head, response_headers
+from idunno.models.hosted.web import Headers
+
+STREAMS_MAX: Final = 250
+"""All tabs of a host share one connection, and each may keep several streams open."""
+FIRST_WINDOW_BYTES: Final = 65_535
+"""That of HTTP/2. A stream gets the rest of WINDOW_BYTES when its body has room."""
+UPDATE_BYTES: Final = 32 * 1024
+"""Less is not worth a window update."""
+
+
+class PageConnection(Http2Connection["PageStream"]):
+    """A connection whose TLS handshake has named an app's host."""
+
+    def __init__(self, site: Site) -> None:
+        super().__init__(site, STREAMS_MAX)
+        self._owed = 0  # of the connection's window
+
+    @property
+    def is_transferring(self) -> bool:
+        return super().is_transferring or any(stream.inner.is_transferring for stream in self.streams.values())
+
+    def check_timeouts(self) -> None:
+        super().check_timeouts()
+        if self.site.is_unready:  # as `Connection: close` does for HTTP/1.1
+            self.shut_down()
+
+    def _on_request(self, event: Any) -> None:
+        stream = self.streams[event.stream_id] = PageStream(self, event.stream_id)
+        stream.begin(event.headers, has_body=event.stream_ended is None)
+
+    def _acknowledge(self, event: Any) -> None:
+        self._owed += event.flow_controlled_length
+        if self._owed >= UPDATE_BYTES:
+            self.h2.increment_flow_control_window(self._owed)
+            self._owed = 0
+        if (stream := self.streams.get(event.stream_id)) is not None:
+            stream.acknowledge(event.flow_controlled_length)
+
+    def _on_data(self, stream: PageStream, data: bytes) -> None:
+        stream.on_data(data)
+
+    def _on_end(self, stream: PageStream) -> None:
+        stream.on_end()
+
+    def _on_sent(self, stream: PageStream) -> None:
+        stream.on_sent()
+
+    def _on_closed(self, stream: PageStream) -> None:
+        stream.unsent = memoryview(b"")
+        asyncio.get_running_loop().call_soon(stream.inner.connection_lost, None)  # it may be the caller
+
+    def _check_stream(self, stream: PageStream) -> None:
+        stream.inner.check_timeouts()
+
+
+class PageStream(asyncio.Transport):
+    """One stream, as the transport of `inner`."""
+
+    def __init__(self, outer: PageConnection, number: int) -> None:
+        super().__init__({name: outer.transport.get_extra_info(name) for name in ("peername", "sockname")})
+        self.outer, self.number, self.unsent = outer, number, memoryview(b"")
+        self.written = 0  # of the response's body
+        self._left: int | None = 0  # of the request's body. None: it has no length
+        self._held = b""  # rule 3
+        self._owed = WINDOW_BYTES - FIRST_WINDOW_BYTES
+        self._is_reading, self._is_full, self._has_head = True, False, False
+        self._has_request_ended = self._has_eof = self._has_response_ended = self._is_closing = False
+        self.inner = StreamConnection(self)
+
+    @property
+    def _is_open(self) -> bool:
+        return self.number in self.outer.streams
+
+    # -- called by the connection ------------------------------------------------------------------
+
+    def begin(self, headers: Headers, *, has_body: bool) -> None:
+        try:
+            head = request_head(headers, has_body=has_body)
+            if not self.outer.site.is_app_host(head.host):
+                raise Misdirected("this connection is for the hosts of web apps: open another one for this host")
+        except IdunnoError as error:
+            self._left = None
+            self.inner.fail(error)
+            return
+        self._left = head.length
+        self._pass_on(head.text)
+        if has_body:
+            self.acknowledge(0)
+
+    def on_data(self, data: bytes) -> None:
+        if self._left is not None:
+            self._left -= len(data)
+            self._pass_on(data)
+        elif data:
+            self._pass_on(b"%x\r\n%b\r\n" % (len(data), data))
+
+    def on_end(self) -> None:
+        self._has_request_ended = True
+        if self._has_response_ended:
+            self.outer.close_streams(self)
+        elif self._left is None:
+            self.inner.data_received(b"0\r\n\r\n")
+        elif not self._left:
+            self.inner.data_received(self._held)
+        elif not self._has_eof:
+            self._reset(ErrorCodes.PROTOCOL_ERROR)
+
+    def acknowledge(self, size: int) -> None:
+        self._owed += size
+        if self._owed >= UPDATE_BYTES and self._is_reading and self._is_open and not self._has_request_ended:
+            with suppress(h2.exceptions.ProtocolError):  # it has ended in a frame that is still to be handled
+                self.outer.h2.increment_flow_control_window(self._owed, self.number)
+            self._owed = 0
+
+    def on_sent(self) -> None:
+        if self._has_eof:
+            self._end_response()
+        elif self._is_full:
+            self._is_full = False
+            self.inner.resume_writing()
+
+    # -- called by `inner` -------------------------------------------------------------------------
+
+    def write(self, data: Any) -> None:
+        """Until the head is whole, `unsent` has its start."""
+        if not (data and self._is_open):
+            return
+        data = bytes(self.unsent) + data
+        self.written += len(data) - len(self.unsent)
+        self.unsent = memoryview(data if self._has_head else self._send_heads(data))
+        if not self._has_head:
+            self.outer.flush()
+            return
+        self.outer.send(self, len(data))
+        if self.unsent and not self._is_full and self._is_open:
+            self._is_full = True
+            self.inner.pause_writing()
+
+    def get_write_buffer_size(self) -> int:
+        return len(self.unsent)
+
+    def pause_reading(self) -> None:
+        self._is_reading = False
+
+    def resume_reading(self) -> None:
+        self._is_reading = True
+        self.acknowledge(0)
+        self.outer.flush()
+
+    def can_write_eof(self) -> bool:
+        return True
+
+    def write_eof(self) -> None:
+        self._has_eof = True
+        if self._is_full:  # nothing more will be written
+            self._is_full = False
+            self.inner.output.on_resume()
+        if self._is_open:
+            self.outer.send(self)
+
+    def is_closing(self) -> bool:
+        return self._is_closing or not self._is_open
+
+    def close(self) -> None:
+        self._is_closing = True
+        self.write_eof()
+
+    def abort(self) -> None:
+        self._reset(ErrorCodes.NO_ERROR if self._has_response_ended else ErrorCodes.INTERNAL_ERROR)
+
+    # -- inside ------------------------------------------------------------------------------------
+
+    def _pass_on(self, data: bytes) -> None:
+        if self._left is None or self._left > 0:
+            self.inner.data_received(data)
+        else:
+            self._held += data
+
+    def _send_heads(self, data: bytes) -> bytes:
+        """Send the heads that are whole, up to the final one. Returns the rest."""
+        while not self._has_head and HEAD_END in data:
+            head, _, data = data.partition(HEAD_END)
+            headers = response_headers(head)
+            self._has_head = not headers[0][1].startswith(b"1")
+            self.outer.h2.send_headers(self.number, headers)
+        return data
+
+    def _end_response(self) -> None:
+        if not self._has_head:
+            self.abort()
+            return
+        if not self._has_response_ended:
+            self._has_response_ended = True
+            self.outer.h2.end_stream(self.number)
+        if self._has_request_ended:
+            self.outer.close_streams(self)
+        elif self._is_closing:
+            self.abort()
+
+    def _reset(self, code: ErrorCodes) -> None:
+        if self._is_open:
+            with suppress(h2.exceptions.ProtocolError):  # it has ended in a frame that is still to be handled
+                self.outer.h2.reset_stream(self.number, code)
+            self.outer.close_streams(self)
+            self.outer.flush()
+
+
+class StreamConnection(Connection):
+    """The connection of one stream. It has no descriptor, so only its own connection lists it."""
+
+    has_chunks = False
+
+    def __init__(self, stream: PageStream) -> None:
+        super().__init__(stream.outer.site)
+        self._attach(stream, StreamDelivery(stream))
+
+
+class StreamDelivery(Delivery):
+    """A stream may wait long for its turn, so it is stalled only if its whole connection is."""
+
+    def __init__(self, stream: PageStream) -> None:
+        super().__init__(stream, stream.outer.site.now)
+        self._stream = stream
+
+    def _read(self) -> None:
+        self.unsent = len(self._stream.unsent)
+        self.acknowledged = self._stream.written - self.unsent
+        if self.unsent:
+            self.since = max(self.since, self._stream.outer.moved_at)

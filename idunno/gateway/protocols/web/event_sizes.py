@@ -1,0 +1,62 @@
+"""How much of an app's response the gateway takes from its process at once (decision 112).
+
+Rule 1: room for an event is reserved before it is asked for, except for a small one.
+Rule 2: only a GET is refused after it has run, since its client can repeat it.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from idunno.base.errors import Exhausted
+from idunno.gateway.http.output import CROWDED, TRANSPORT_BYTES
+from idunno.gateway.http.request import Request
+from idunno.gateway.inference.core.web_calls import WebCall
+from idunno.models.hosted.web import ROW_BYTES_MAX
+
+SMALL_EVENT_BYTES: Final = 64 * 1024
+EVENT_BYTES: Final = 256 * 1024
+WHOLE_BYTES_MAX: Final = 8 * 1024 * 1024
+"""A complete response of this size may be one event, so that it cannot break off."""
+
+
+def event_bytes(request: Request, call: WebCall) -> int:
+    """The limit on the data of the call's next event. Raises Exhausted."""
+    if call.pin is None:
+        return _opening_bytes(request, len(call.calls.open))
+    output, account = request.connection.output, request.account.share.responses
+    if output.is_full:
+        return 1  # only so that the process keeps the call
+    output.reserve(0)
+    if not call.waiting:
+        return SMALL_EVENT_BYTES
+    size = _largest_event(request, 0 if call.events else call.waiting)
+    may_refuse = request.method == b"GET" and not call.events
+    if may_refuse and not account.make_room(size + TRANSPORT_BYTES):
+        raise Exhausted(CROWDED)
+    request.connection.charge_output(request)
+    output.reserve(size + TRANSPORT_BYTES)
+    return size
+
+
+def _opening_bytes(request: Request, open_calls: int) -> int:
+    """Most responses fit, and so take one step. All open calls may respond at the same moment."""
+    account = request.account.share.responses
+    quarter = account.memory.bytes_max // 4
+    if account.used <= quarter:
+        return max(SMALL_EVENT_BYTES, WHOLE_BYTES_MAX // open_calls)
+    if account.used > 3 * quarter and not account.make_room(0):  # only what rule 2 lets pass gets there
+        raise Exhausted(CROWDED)
+    return SMALL_EVENT_BYTES
+
+
+def _largest_event(request: Request, whole: int) -> int:
+    """`whole`: the size of a response that has not begun, or 0. The first readers leave most of the
+    account to later ones."""
+    account = request.account.share.responses
+    half = account.memory.half
+    is_row = whole <= ROW_BYTES_MAX  # it counts as one only if it is whole
+    for size, limit in ((max(whole, EVENT_BYTES), half if is_row else half // 2), (EVENT_BYTES, half)):
+        if size <= WHOLE_BYTES_MAX and account.used + size <= limit and account.has_room(size + TRANSPORT_BYTES):
+            return size
+    return SMALL_EVENT_BYTES
