@@ -39,7 +39,8 @@ class Intake:
         self.needs = 0  # the reservation that it waits for
         self._received = 0  # at the last check
         self._served = 0  # as its account's, when the deadline of its wait began
-        self._restart()
+        self._deadline = self._site.now + config.PAUSE_S
+        self._speed = Speedometer(WINDOW_S, self._site.now, 0)
 
     @property
     def is_waiting(self) -> bool:

@@ -183,3 +183,20 @@ def test_strangers_get_no_reasons_and_leave_memory_to_others(at):
     assert (unfinished, front.client.transport.is_reading) == ([None] * 3, False)
     assert front.send("PUT /", "content-length: 1", body=b"x", host=HOST) is None
     assert len(front.exchanges) == 2
+
+
+@pytest.mark.parametrize(
+    ("accept", "kind"),
+    [("text/html,*/*;q=0.8", "text/html"), ("*/*", "application/json"), ("text/html, image/gif", "application/json")],
+)
+def test_a_refused_person_gets_a_page(at, accept, kind):
+    front = at(OPEN, KEYED)
+    assert front.send("GET /", f"accept: {accept}", host=HOST) == 401
+    ((_, headers, _),) = front.client.answers()
+    assert (headers["content-type"].partition(";")[0], headers["www-authenticate"][:5]) == (kind, "Basic")
+
+
+def test_the_page_of_a_refusal_has_the_callers_text_as_text(at):
+    front = at(OPEN, KEYED)
+    assert front.send("POST /", "accept: text/html", "origin: <script>", BEARER, host=HOST) == 403
+    assert b"&lt;script&gt;" in front.written
