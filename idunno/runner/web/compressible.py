@@ -82,9 +82,10 @@ def for_gzip(headers: Headers) -> Headers:
 def for_not_modified(headers: Headers, request: WebRequest) -> Headers:
     """Those of a 304, which replace the cached ones. Only its ETag shows what the client has."""
     cached = b",".join(_values(request.headers, b"if-none-match"))
-    if any(_weak(etag) in cached for etag in _values(headers, b"etag")):
-        return with_vary(_with_weak_etag(headers))
-    return headers
+    if not any(_weak(etag) in cached for etag in _values(headers, b"etag")):
+        return headers
+    weak = _with_weak_etag(headers)
+    return with_vary(weak) if _values(headers, b"vary") else weak  # else the cached Vary stays
 
 
 def _with_weak_etag(headers: Headers) -> Headers:

@@ -182,6 +182,6 @@ async def test_frameworks_recognise_the_weak_form_of_their_etag(tmp_path, make_a
         assert gzip.decompress(body) == SCRIPT * 100
         weak = headers[b"etag"]
         assert weak.startswith(b'W/"')
-        for call, (etag, vary) in enumerate([(weak, VARY[1]), (weak[2:], None)], 2):
+        for call, etag in enumerate([weak, weak[2:]], 2):
             status, headers, _ = await gateway.fetch(asking(GZIP, (b"if-none-match", b'"0", ' + etag)), call)
-            assert (status, headers[b"etag"], headers.get(b"vary")) == (304, etag, vary)
+            assert (status, headers[b"etag"], headers.get(b"vary")) == (304, etag, None)

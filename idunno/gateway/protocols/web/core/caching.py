@@ -25,6 +25,8 @@ def as_private(head: bytes) -> bytes:
             directives += _for_browsers(value)
         elif name not in _FOR_SHARED_CACHES and not name.endswith(b"-cdn-cache-control"):
             lines.append(line)
+    if head.startswith(b"HTTP/1.1 304") and b"\ncache-control:" not in head:
+        directives.append(b"no-cache")  # this header replaces the cached one, which may have said so
     return b"".join(lines) + b"cache-control: %b\r\n" % b", ".join(directives)
 
 

@@ -201,3 +201,8 @@ def test_no_shared_cache_may_store_its_responses(front, given, kept):
         assert [line for line in lines if re.search("control|expires", line)] == [f"cache-control: {kept}"]
     front.send("GET /", BEARER, host=HOST)
     assert "surrogate-control" in front.respond(*given, *for_caches)
+
+
+def test_a_304_does_not_make_a_cached_response_fresh_for_longer(front):
+    front.send("GET /", sign_in(front), host=HOST)
+    assert "cache-control: private, no-cache\r\n" in front.respond(status=304)
