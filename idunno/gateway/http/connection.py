@@ -144,10 +144,11 @@ class Connection(asyncio.Protocol):
 
     def eof_received(self) -> bool:
         """The client sends no more, but may still read: True keeps the connection for that."""
-        if self._streaming is not None:  # no client half-closes in the middle of a response
-            self.abort()
+        may_read = self._transport.can_write_eof()  # TLS closes both directions
+        if self._streaming is not None or (self.output.is_full and not may_read):
+            self.abort()  # no client half-closes in the middle of a response
             return False
-        if not self._transport.can_write_eof():  # TLS closes both directions
+        if not may_read:
             return False
         self._is_half_closed = self._is_closing = True
         if self._incoming is not None:
@@ -391,6 +392,7 @@ class Connection(asyncio.Protocol):
         if self._in_flight[0] is request and not self.output.is_full:
             self._flush()
         else:
+            request.move_to(request.account.share.responses)
             self.hold(request, len(response))
 
     def defer(self, request: Request, handler: Handler) -> bool:

@@ -58,6 +58,7 @@ class Intake:
         if request.size > config.SMALL_BYTES and request.account is not request.account.share.bodies:
             self.end()
             request.move_to(request.account.share.bodies)
+            request.connection.on_room()  # it may have waited in the other account
         account = request.account
         account.growing.setdefault(self)
         if self.is_waiting or account.make_room(0, request.size) or request.is_over:

@@ -87,7 +87,8 @@ class Account:
         little = memory.bytes_max // 32
         if self.used - held > little:
             return False
-        return not memory.is_exhausted if held + size <= little else memory.used - held <= memory.bytes_max
+        left_for_small = 0 if held + size <= little else 2 * little
+        return memory.used + size <= 2 * memory.bytes_max - left_for_small
 
     def make_room(self, size: int, held: int = 0) -> bool:
         """As `has_room`, after dropping as many of the slowest clients as that takes."""

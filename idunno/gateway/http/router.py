@@ -87,7 +87,7 @@ class Router:
             action = actions.get("GET" if method == "HEAD" else method)
             if action is None:
                 raise MethodNotAllowed(method, path[:80], ", ".join(actions))
-            return partial(action, **names), names.get("model", "")
+            return partial(action, **names), names.get("model") or names.get("name", "")
         raise NoRoute(f"there is no route {path[:80]!r}: see /docs or /openapi.json")
 
 

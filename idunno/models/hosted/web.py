@@ -19,6 +19,10 @@ REQUESTS_MAX: Final = 1_024
 """The limit on open requests in a process, with those whose background tasks still run."""
 ROW_BYTES_MAX: Final = 1024 * 1024
 """Larger bodies are not sampled or compared: all other requests wait while they are parsed."""
+EVENT_BYTES: Final = 256 * 1024
+"""The usual part of a response that passes from its process to the gateway at once."""
+WHOLE_BYTES_MAX: Final = 8 * 1024 * 1024
+"""A complete response of this size may be one such event, so that it cannot break off."""
 THREADS_MAX: Final = REQUESTS_MAX
 WSGI_THREADS: Final = 40
 """Where the app's own server sets no limit. FastAPI has as many for its `def` routes."""

@@ -16,13 +16,10 @@ from typing import Final
 
 from idunno.base.errors import IdunnoError
 from idunno.ipc.inference import WebEvent, WebStep
-from idunno.models.hosted.web import Headers, WebRequest
+from idunno.models.hosted.web import EVENT_BYTES, WHOLE_BYTES_MAX, Headers, WebRequest
 from idunno.runner.interface.web import Message
 from idunno.runner.web.unsent import Unsent
 
-EVENT_BYTES: Final = 256 * 1024
-WHOLE_BYTES_MAX: Final = 8 * 1024 * 1024
-"""A complete response of this size is one event, so that it cannot break off."""
 TOO_LONG: Final = "the response is longer than its Content-Length"
 _NO_EVENT: Final = (WebEvent(), b"")
 

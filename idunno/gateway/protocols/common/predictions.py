@@ -62,7 +62,11 @@ class HttpPrediction(ClientRequest):
         )
 
     def submit(self, streaming: Streaming = "no") -> None:
+        """Raises Exhausted."""
         request = self.request
+        memory = request.account.memory
+        if memory.used > memory.bytes_max and memory.share(self.model).responses.used > memory.bytes_max:
+            raise Exhausted(CROWDED)
         if type(self.content) is Body and self.is_durable() and (store := request.connection.site.store_durable):
             store(self)
             return
@@ -79,9 +83,6 @@ class HttpPrediction(ClientRequest):
 
     def respond(self, outputs: Outputs) -> None:
         self.request.id_header = self.service.history.header % self.number
-        if self.request.account.share.responses.used and not self._has_room_for(outputs):
-            self.request.refuse(Exhausted(CROWDED))
-            return
         if (key := self.request.key) is not None:
             if type(outputs) is Answered:
                 key.prompt_tokens += outputs.ending.prompt_tokens
@@ -89,20 +90,27 @@ class HttpPrediction(ClientRequest):
             elif type(outputs) is ApplicationResponse and (outputs.note or outputs.default):
                 hide = partial(hide_stages, self.service, key.rights, self.model)
                 outputs = replace(outputs, note=hide(outputs.note), default=hide(outputs.default))
+        if self.request.account.memory.used > SMALL_BYTES and not self._make_room_for(outputs):
+            self.request.refuse(Exhausted(CROWDED))
+            return
         if self.note:
             outputs = replace(outputs, note=join_notes(outputs.note, self.note))
         if outputs.note:
             set_note(self.request, outputs.note)
         self.write(outputs)
 
-    def _has_room_for(self, outputs: Outputs) -> bool:
-        """A large response is given up if slow readers hold the model's share, and the request can
-        be repeated."""
+    def _make_room_for(self, outputs: Outputs) -> bool:
+        """Count the response for its model, which the path may not have named. False: it is large,
+        slow readers hold that account, and the request can be repeated."""
+        account = self.request.account.memory.share(self.model).responses
+        if self.request.is_over:
+            return True
+        self.request.move_to(account)
         size = sum(map(len, outputs.values)) + sum(len(tensor.data) for tensor in outputs.tensors)
         may_have_effects = self.endpoint.route.has_network or not self.endpoint.route.version
         if size <= SMALL_BYTES or may_have_effects or self.has_streamed:
             return True
-        return self.request.account.share.responses.make_room(0)
+        return account.make_room(0, self.request.size)
 
     def begin_events(self, note: str = "") -> bool:
         """Send the headers of server-sent events, with the notes that are known by now. Returns

@@ -12,12 +12,9 @@ from idunno.base.errors import Exhausted
 from idunno.gateway.http.output import CROWDED, TRANSPORT_BYTES
 from idunno.gateway.http.request import Request
 from idunno.gateway.inference.core.web_calls import WebCall
-from idunno.models.hosted.web import ROW_BYTES_MAX
+from idunno.models.hosted.web import EVENT_BYTES, ROW_BYTES_MAX, WHOLE_BYTES_MAX
 
 SMALL_EVENT_BYTES: Final = 64 * 1024
-EVENT_BYTES: Final = 256 * 1024
-WHOLE_BYTES_MAX: Final = 8 * 1024 * 1024
-"""A complete response of this size may be one event, so that it cannot break off."""
 
 
 def event_bytes(request: Request, call: WebCall) -> int:
@@ -55,8 +52,11 @@ def _largest_event(request: Request, whole: int) -> int:
     account to later ones."""
     account = request.account.share.responses
     half = account.memory.half
-    is_row = whole <= ROW_BYTES_MAX  # it counts as one only if it is whole
-    for size, limit in ((max(whole, EVENT_BYTES), half if is_row else half // 2), (EVENT_BYTES, half)):
-        if size <= WHOLE_BYTES_MAX and account.used + size <= limit and account.has_room(size + TRANSPORT_BYTES):
-            return size
-    return SMALL_EVENT_BYTES
+
+    def fits(size: int, limit: int) -> bool:
+        return account.used + size <= limit and account.has_room(size + TRANSPORT_BYTES)
+
+    may_be_row = whole <= ROW_BYTES_MAX  # it counts as one only if it is whole
+    if EVENT_BYTES < whole <= WHOLE_BYTES_MAX and fits(whole, half if may_be_row else half // 2):
+        return whole
+    return EVENT_BYTES if fits(EVENT_BYTES, half) else SMALL_EVENT_BYTES

@@ -162,3 +162,22 @@ def test_uploads_never_deadlock_and_free_all_their_bytes(uploads, rng):
     ]
     assert all(one.status == 200 or one.transport.closed for one in reserved)
     assert not world.site.memory.used
+
+
+def test_a_waiting_body_that_outgrows_the_small_account_is_read_again():
+    world = World(6 * MIB)
+    for _ in range(3):
+        Sender(world, "shop", MIB)
+    Sender(world, "shop", MIB, is_chunked=True).go(500_000)
+    sender = Sender(world, "shop", 0, is_chunked=True)
+    sender.send(b"%x\r\n%b\r\n" % (600_000, bytes(600_000)) * 2)
+    assert sender.transport.is_reading
+
+
+def test_strangers_who_overdraw_a_small_machine_leave_room_for_another_app():
+    world = World(SMALL_MACHINE)
+    first, second = (Sender(world, "public", config.BODY_BYTES_MAX) for _ in range(2))
+    for sender, mib in ((first, 40), (second, 10), (first, 22), (second, 52)):
+        sender.go(mib * MIB)
+    assert world.site.memory.is_full
+    assert Sender(world, "shop", 50_000_000).go() == 200

@@ -456,3 +456,18 @@ def test_a_text_is_read_in_its_charset(world: World, text: str, codec: str, char
 @pytest.mark.parametrize("charset", ["windows-9999", "punycode", "shift_jis"])
 def test_a_text_in_a_wrong_charset_is_refused(world: World, charset: str) -> None:
     assert world.ask("POST", "/models/words", b"caf\xe9", content_type=f"text/plain; charset={charset}")[0] == 400
+
+
+@pytest.mark.parametrize(("has_network", "status"), [(False, 429), (True, 200)])
+def test_slow_readers_of_one_model_cost_only_that_model_its_large_responses(has_network, status, monkeypatch):
+    monkeypatch.setattr("idunno.gateway.protocols.common.predictions.SMALL_BYTES", 1)
+    world = World()
+    routes, memory, row = world.predictions.routes, world.site.memory, b"[[1, 2, 3, 4]]"
+    routes["digits"] = msgspec.structs.replace(routes["digits"], has_network=has_network)
+    share = memory.share("digits")
+    share.responses.add(memory.bytes_max * 3 // 4)
+    assert world.ask("POST", "/models/digits", row)[0] == status
+    share.responses.add(memory.bytes_max // 2)
+    asked = len(world.predictions.asked)
+    assert (world.ask("POST", "/models/digits", row)[0], len(world.predictions.asked)) == (429, asked)
+    assert world.ask("POST", "/models/words", b'["a"]')[0] == 200
