@@ -18,7 +18,7 @@ import uvloop
 
 from idunno.base.tasks import RUN_MODULE
 from idunno.sandbox.child import launcher
-from tests.cluster.forks import Forked
+from tests.cluster.forks import Forked, constants
 
 MODULES = ("idunno.gateway.process", "idunno.features.locations.main")
 LOOPS = (uvloop.Loop, asyncio.SelectorEventLoop)
@@ -72,7 +72,8 @@ def _fork(server: socket.socket, args: list[str], options: dict) -> Forked:
         elif how != DEVNULL:
             descriptors[number] = number if how is None else how
     descriptors |= {number: number for number in options.get("pass_fds", ())}
-    process = Forked(server, args, options.get("env") or os.environ, options.get("cwd") or os.getcwd(), descriptors)
+    environment = {**(options.get("env") or os.environ), **constants.passed_on()}
+    process = Forked(server, args, environment, options.get("cwd") or os.getcwd(), descriptors)
     for number, name in enumerate(STREAMS):
         setattr(process, name, pairs[number][0] if number in pairs else None)
     for _, theirs in pairs.values():

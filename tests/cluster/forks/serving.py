@@ -34,8 +34,10 @@ PRELOADED = {
         *("onnxruntime", "idunno.runtimes.onnx.load", "idunno.runner.web.server"),
         *("pandas", "pyarrow.csv", "pyarrow.parquet", "pyarrow.compute", "pyarrow.pandas_compat"),
         *("idunno.runner.datasets.inspection", "idunno.runner.datasets.sampling", "idunno.runner.datasets.splits"),
+        "tests.cluster.forks.constants",
     ),
 }
+GATEWAY = "idunno.gateway.process"
 LAUNCHER = "idunno.sandbox.child.launcher"
 _OUTSIDE_SANDBOX = [
     (module, name, getattr(module, name))
@@ -69,6 +71,8 @@ def main(kind: str) -> None:
     else:
         for module, name, original in _OUTSIDE_SANDBOX:
             setattr(module, name, original)
+        if request.args[0] == GATEWAY:
+            sys.modules["tests.cluster.forks.constants"].apply()
         sys.modules.pop(request.args[0], None)  # or runpy warns that it is imported already
         runpy.run_module(request.args[0], run_name="__main__", alter_sys=True)
 
