@@ -6,6 +6,8 @@ Rule 2: a connection ends gracefully (RFC 9113, 6.8). A first GOAWAY tells the c
         client knows that all later ones are safe to repeat.
 Rule 3: h2 has read a whole batch of frames before its events are handled, and accepts no response
         on a stream that has ended meanwhile. So resets are handled first.
+Rule 4: a client sends frames while it reads, which fails once the socket is closed, even if its
+        kernel has all bytes. So the close waits for its answer to a ping behind the last response.
 """
 
 from __future__ import annotations
@@ -35,6 +37,7 @@ LAST_STREAM: Final = 2**31 - 1
 _GOAWAY: Final = struct.Struct(">2xBB5xI4x")
 """A frame without an error: its length, type and last stream."""
 _GOAWAY_PING: Final = b"goaway\0\0"
+_LAST_PING: Final = b"last\0\0\0\0"
 
 
 class Stream(Protocol):
@@ -57,8 +60,9 @@ class Http2Connection(asyncio.Protocol, Generic[S]):
         self._blocked: dict[S, None] = {}  # those that wait for the client's window
         self._is_sending = False
         self._control_bytes = 0  # written since the output became full
+        self._is_reading = True
         self._idle_since = self._phase_since = self._checked_at = site.now
-        self._phase: Literal["open", "warned", "draining", "closed"] = "open"  # after each GOAWAY
+        self._phase: Literal["open", "warned", "draining", "drained", "closed"] = "open"  # rules 2 and 4
 
     # -- what a subclass implements ----------------------------------------------------------------
 
@@ -120,10 +124,10 @@ class Http2Connection(asyncio.Protocol, Generic[S]):
         try:
             events: list[Any] = self.h2.receive_data(data)
         except h2.exceptions.ProtocolError:  # h2 has written the reason for the client
-            self._fail()
+            self._close()
             return
         if any(isinstance(event, h2.events.ConnectionTerminated) and event.error_code for event in events):
-            self._fail()
+            self._close()
             return
         reset = {event.stream_id for event in events if isinstance(event, h2.events.StreamReset)}
         self._is_sending = True  # once for all events
@@ -134,11 +138,14 @@ class Http2Connection(asyncio.Protocol, Generic[S]):
             if isinstance(event, h2.events.DataReceived):
                 self._acknowledge(event)
         # Only now: h2 counts all streams in `data` as received, so all must be served.
-        if self._phase == "warned" and any(map(_is_goaway_ack, events)):
+        if self._phase == "warned" and _has_answer(events, _GOAWAY_PING):
             self._drain()
+        elif self._phase == "drained" and _has_answer(events, _LAST_PING):
+            self._close(config.LINGER_S)
         self._is_sending = False
         self._send_ready()
-        if self._control_bytes > CONTROL_BYTES_MAX:
+        if self._is_reading and self._control_bytes > CONTROL_BYTES_MAX:
+            self._is_reading = False
             self.transport.pause_reading()
 
     def pause_writing(self) -> None:
@@ -148,7 +155,8 @@ class Http2Connection(asyncio.Protocol, Generic[S]):
         self.output.on_resume()
         if self.output.is_full:
             return
-        if self._control_bytes > CONTROL_BYTES_MAX:
+        if not self._is_reading:
+            self._is_reading = True
             self.transport.resume_reading()
         self._control_bytes = 0
         self._send_ready()
@@ -181,14 +189,16 @@ class Http2Connection(asyncio.Protocol, Generic[S]):
                 self._check_stream(stream)
         if self._phase == "warned" and now - self._phase_since > config.LINGER_S:
             self._drain()
-        elif not self.streams and now - max(self._idle_since, self.moved_at) > config.IDLE_S:
+        idle_s = 0.0 if self.streams else now - max(self._idle_since, self.moved_at)
+        if self._phase == "drained" and idle_s > config.PAUSE_S:
+            self._close(config.LINGER_S)
+        elif idle_s > config.IDLE_S:
             self.shut_down()
 
     # -- called for the streams --------------------------------------------------------------------
 
-    def send(self, stream: S, size: int = 0) -> None:
-        """Send what is unsent, as the client has room. `size`: the bytes that are new."""
-        self.h2.earn(RESPONSE_CREDIT + size // 1024)
+    def send(self, stream: S) -> None:
+        """Send what is unsent, as the client has room."""
         if stream not in self._blocked:
             self._ready[stream] = None
         self._send_ready()
@@ -206,10 +216,10 @@ class Http2Connection(asyncio.Protocol, Generic[S]):
     def flush(self) -> None:
         if self._phase == "closed":
             return
-        self._write(self.h2.data_to_send())
         if self._phase == "draining" and not self.streams:
-            self._phase = "closed"
-            self.output.close(config.LINGER_S)
+            self._phase = "drained"
+            self.h2.ping(_LAST_PING)
+        self._write(self.h2.data_to_send())
 
     # -- inside ------------------------------------------------------------------------------------
 
@@ -246,13 +256,13 @@ class Http2Connection(asyncio.Protocol, Generic[S]):
                 return
             self.h2.send_data(stream.number, bytes(stream.unsent[:room]))
             stream.unsent, self.moved_at = stream.unsent[room:], self.site.now
-            if stream.unsent or self._ready:
-                self._write(self.h2.data_to_send())
+        self.h2.earn(RESPONSE_CREDIT)
         if stream.unsent:
             self._ready[stream] = None
         else:
             stream.unsent = memoryview(b"")  # an empty slice keeps all its bytes
             self._on_sent(stream)
+        self._write(self.h2.data_to_send())  # with the stream's end, if that has followed
 
     def _write(self, data: bytes) -> None:
         if data:
@@ -268,12 +278,12 @@ class Http2Connection(asyncio.Protocol, Generic[S]):
         self._on_draining()
         self.flush()
 
-    def _fail(self) -> None:
+    def _close(self, linger_s: float | None = None) -> None:
         self._phase = "closed"
-        self._write(self.h2.data_to_send())
         self.close_streams(*self.streams.values())
-        self.output.close()
+        self._write(self.h2.data_to_send())
+        self.output.close(linger_s)
 
 
-def _is_goaway_ack(event: Any) -> bool:
-    return isinstance(event, h2.events.PingAckReceived) and event.ping_data == _GOAWAY_PING
+def _has_answer(events: list[Any], ping: bytes) -> bool:
+    return any(isinstance(event, h2.events.PingAckReceived) and event.ping_data == ping for event in events)

@@ -11,10 +11,8 @@ Rule 4: a stream that is not read gets no more window, but the connection always
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from typing import Any, Final
 
-import h2.exceptions
 from h2.errors import ErrorCodes
 
 from idunno.base.errors import IdunnoError
@@ -22,6 +20,8 @@ from idunno.base.sockets.delivery import Delivery
 from idunno.gateway.http.connection import Connection
 from idunno.gateway.http.errors import Misdirected
 from idunno.gateway.http.heads import HEAD_END
+from idunno.gateway.http.output import PIECE_BYTES
+from idunno.gateway.http.request import Request
 from idunno.gateway.http.site import Site
 from idunno.gateway.http2.connection import WINDOW_BYTES, Http2Connection
 from idunno.gateway.http2.heads import request_head, response_headers
@@ -74,7 +74,7 @@ class PageConnection(Http2Connection["PageStream"]):
 
     def _on_closed(self, stream: PageStream) -> None:
         stream.unsent = memoryview(b"")
-        asyncio.get_running_loop().call_soon(stream.inner.connection_lost, None)  # it may be the caller
+        asyncio.get_running_loop().call_soon(stream.on_closed)  # its `inner` may be the caller
 
     def _check_stream(self, stream: PageStream) -> None:
         stream.inner.check_timeouts()
@@ -87,10 +87,12 @@ class PageStream(asyncio.Transport):
         super().__init__({name: outer.transport.get_extra_info(name) for name in ("peername", "sockname")})
         self.outer, self.number, self.unsent = outer, number, memoryview(b"")
         self.written = 0  # of the response's body
+        self._head: bytes | None = b""  # the start of the response's head. None: it is sent
+        self._wants_body = True  # the request is no HEAD, which `inner` may refuse before it knows
         self._left: int | None = 0  # of the request's body. None: it has no length
         self._held = b""  # rule 3
         self._owed = WINDOW_BYTES - FIRST_WINDOW_BYTES
-        self._is_reading, self._is_full, self._has_head = True, False, False
+        self._is_reading, self._is_full = True, False
         self._has_request_ended = self._has_eof = self._has_response_ended = self._is_closing = False
         self.inner = StreamConnection(self)
 
@@ -101,6 +103,7 @@ class PageStream(asyncio.Transport):
     # -- called by the connection ------------------------------------------------------------------
 
     def begin(self, headers: Headers, *, has_body: bool) -> None:
+        self._wants_body = (b":method", b"HEAD") not in headers
         try:
             head = request_head(headers, has_body=has_body)
             if not self.outer.site.is_app_host(head.host):
@@ -134,9 +137,9 @@ class PageStream(asyncio.Transport):
 
     def acknowledge(self, size: int) -> None:
         self._owed += size
-        if self._owed >= UPDATE_BYTES and self._is_reading and self._is_open and not self._has_request_ended:
-            with suppress(h2.exceptions.ProtocolError):  # it has ended in a frame that is still to be handled
-                self.outer.h2.increment_flow_control_window(self._owed, self.number)
+        takes_more = self._is_reading and self._is_open and not self._has_request_ended
+        if self._owed >= UPDATE_BYTES and takes_more and self.outer.h2.is_open(self.number):
+            self.outer.h2.increment_flow_control_window(self._owed, self.number)
             self._owed = 0
 
     def on_sent(self) -> None:
@@ -146,20 +149,21 @@ class PageStream(asyncio.Transport):
             self._is_full = False
             self.inner.resume_writing()
 
+    def on_closed(self) -> None:
+        self.inner.connection_lost(None)
+        del self.inner  # it holds this stream, which only the collector would free
+
     # -- called by `inner` -------------------------------------------------------------------------
 
     def write(self, data: Any) -> None:
-        """Until the head is whole, `unsent` has its start."""
         if not (data and self._is_open):
             return
-        data = bytes(self.unsent) + data
-        self.written += len(data) - len(self.unsent)
-        self.unsent = memoryview(data if self._has_head else self._send_heads(data))
-        if not self._has_head:
-            self.outer.flush()
-            return
-        self.outer.send(self, len(data))
-        if self.unsent and not self._is_full and self._is_open:
+        body = self._send_heads(data)
+        if self._wants_body:
+            self.unsent = memoryview(bytes(self.unsent) + body)
+            self.written += len(body)
+        self.outer.send(self)
+        if len(self.unsent) >= PIECE_BYTES and not self._is_full:
             self._is_full = True
             self.inner.pause_writing()
 
@@ -179,11 +183,13 @@ class PageStream(asyncio.Transport):
 
     def write_eof(self) -> None:
         self._has_eof = True
-        if self._is_full:  # nothing more will be written
+        if not self._is_open:
+            return
+        self.inner.output.reserve(len(self.unsent))
+        if self._is_full:  # nothing more will be written, so only that rest counts
             self._is_full = False
             self.inner.output.on_resume()
-        if self._is_open:
-            self.outer.send(self)
+        self.outer.send(self)
 
     def is_closing(self) -> bool:
         return self._is_closing or not self._is_open
@@ -205,15 +211,15 @@ class PageStream(asyncio.Transport):
 
     def _send_heads(self, data: bytes) -> bytes:
         """Send the heads that are whole, up to the final one. Returns the rest."""
-        while not self._has_head and HEAD_END in data:
-            head, _, data = data.partition(HEAD_END)
-            headers = response_headers(head)
-            self._has_head = not headers[0][1].startswith(b"1")
-            self.outer.h2.send_headers(self.number, headers)
+        while self._head is not None and data:
+            self._head, end, data = (self._head + data).partition(HEAD_END)
+            if end:
+                self.outer.h2.send_headers(self.number, response_headers(self._head))
+                self._head = b"" if self._head.startswith(b"HTTP/1.1 1") else None
         return data
 
     def _end_response(self) -> None:
-        if not self._has_head:
+        if self._head is not None:
             self.abort()
             return
         if not self._has_response_ended:
@@ -225,32 +231,44 @@ class PageStream(asyncio.Transport):
             self.abort()
 
     def _reset(self, code: ErrorCodes) -> None:
-        if self._is_open:
-            with suppress(h2.exceptions.ProtocolError):  # it has ended in a frame that is still to be handled
-                self.outer.h2.reset_stream(self.number, code)
-            self.outer.close_streams(self)
-            self.outer.flush()
+        if not self._is_open:
+            return
+        if self.outer.h2.is_open(self.number):
+            self.outer.h2.reset_stream(self.number, code)
+        self.outer.close_streams(self)
+        self.outer.flush()
 
 
 class StreamConnection(Connection):
     """The connection of one stream. It has no descriptor, so only its own connection lists it."""
 
-    has_chunks = False
-
     def __init__(self, stream: PageStream) -> None:
         super().__init__(stream.outer.site)
+        self._outer = stream.outer
         self._attach(stream, StreamDelivery(stream))
+
+    def send_head(self, request: Request, head: bytes, sized: bytes | None = None) -> None:
+        """The stream marks the end of any body, so none is chunked."""
+        super().send_head(request, head, sized or b"")
+
+    def charge_output(self, request: Request) -> None:
+        """The buffers of the whole connection count for the app that has responded last."""
+        super().charge_output(request)
+        self._outer.output.charge(request.account.share.responses, is_keyless=request.is_public)
 
 
 class StreamDelivery(Delivery):
-    """A stream may wait long for its turn, so it is stalled only if its whole connection is."""
+    """A stream that waits for its turn is stalled only if its whole connection is."""
 
     def __init__(self, stream: PageStream) -> None:
         super().__init__(stream, stream.outer.site.now)
         self._stream = stream
 
     def _read(self) -> None:
-        self.unsent = len(self._stream.unsent)
-        self.acknowledged = self._stream.written - self.unsent
-        if self.unsent:
-            self.since = max(self.since, self._stream.outer.moved_at)
+        stream, outer = self._stream, self._stream.outer
+        self.unsent = len(stream.unsent)
+        self.acknowledged = stream.written - self.unsent
+        # On a full connection, the client may not yet have the data that has used up the window.
+        waits_for_turn = outer.output.is_full or not outer.h2.is_refusing_data(stream.number)
+        if self.unsent and waits_for_turn:
+            self.since = max(self.since, outer.moved_at)

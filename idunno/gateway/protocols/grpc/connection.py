@@ -31,6 +31,7 @@ from idunno.gateway.http.intake import next_deadline, too_slow
 from idunno.gateway.http.request import Request
 from idunno.gateway.http.site import Site
 from idunno.gateway.http2.connection import WINDOW_BYTES, Http2Connection
+from idunno.gateway.http2.frames import RESPONSE_CREDIT
 from idunno.gateway.protocols.grpc.messages import CALLS, INFERENCE, SERVICES
 
 STATUSES: Final = {400: 3, 401: 16, 403: 7, 404: 5, 408: 4, 409: 10, 413: 8, 429: 8, 501: 12, 503: 14, 504: 4}
@@ -43,6 +44,8 @@ STREAM_BYTES_MAX: Final = 64 * 1024
 """A stream of requests with its responses. Reflection takes 5 KB for all services."""
 STREAMING_MAX: Final = 8
 """Calls on one connection whose responses stream. They need no key, and a watch never ends."""
+RAPID_RESET_S: Final = 0.005
+"""A client that cancels a call later has waited for it, as up to a deadline. That is no flood."""
 _UNITS_S: Final = {b"H": 3600, b"M": 60, b"S": 1, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 _timeout: Final = re.compile(rb"(\d{1,20})([HMSmun])").fullmatch
 _PREFIX: Final = struct.Struct(">?I")
@@ -94,12 +97,13 @@ class GrpcConnection(Http2Connection[Call]):
         return error.http_status, quote(str(error)[:1000], safe=" ").encode(), b""
 
     def hold(self, request: Request, size: int) -> None:
-        request.size += size
-        request.account.add(size)
+        if cast(Call, request).number in self.streams:  # else its bytes have been freed
+            request.size += size
+            request.account.add(size)
 
     def respond(self, request: Request, status: int, body: bytes, kind: bytes, headers: bytes) -> None:
         stream = cast(Call, request)
-        if stream.is_over or self.transport.is_closing():
+        if not self._may_send(stream):
             return
         if status in (404, 503) and stream.target.endswith(b"Ready"):
             status, body = 200, b""  # "not ready" is an ordinary response here
@@ -111,10 +115,10 @@ class GrpcConnection(Http2Connection[Call]):
 
     def stream(self, request: Request, piece: bytes) -> bool:
         stream = cast(Call, request)
-        if stream.is_over or self.transport.is_closing():
+        if not self._may_send(stream):
             return False
         self._add_message(stream, piece)
-        self.send(stream, len(piece))
+        self.send(stream)
         return not stream.unsent
 
     # -- called by the base class ------------------------------------------------------------------
@@ -139,6 +143,8 @@ class GrpcConnection(Http2Connection[Call]):
 
     def _on_closed(self, stream: Call) -> None:
         stream.account.free(stream.size)
+        if not stream.is_over and self.site.clock() - stream.began > RAPID_RESET_S:
+            self.h2.earn(RESPONSE_CREDIT)
         if stream.on_disconnect is not None and not stream.is_over:
             stream.on_disconnect()
         stream.on_disconnect, stream.on_drain, stream.response = None, None, b""
@@ -164,6 +170,9 @@ class GrpcConnection(Http2Connection[Call]):
                 stream.refuse(NotReady("this connection is closing: open another one"))
 
     # -- inside ------------------------------------------------------------------------------------
+
+    def _may_send(self, stream: Call) -> bool:
+        return not stream.is_over and stream.number in self.streams and not self.transport.is_closing()
 
     def _read(self, stream: Call, step: Callable[..., None], *arguments: Any) -> None:
         """Take a step of reading the call's requests, unless it is refused."""
@@ -254,7 +263,7 @@ class GrpcConnection(Http2Connection[Call]):
     def _end(self, stream: Call, trailers: list[tuple[bytes, bytes]]) -> None:
         stream.response, stream.on_disconnect, stream.on_drain, stream.parts = b"", None, None, None
         stream.trailers = trailers if stream.has_headers else _headers(stream) + trailers
-        self.send(stream, len(stream.unsent))
+        self.send(stream)
 
 
 def _headers(stream: Call) -> list[tuple[bytes, bytes]]:

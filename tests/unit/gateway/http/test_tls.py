@@ -6,14 +6,17 @@ import http.client
 import json
 import socket
 import ssl
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from idunno.gateway.access.core.keys import Key, Keys
-from idunno.gateway.control.messages import Address
+from idunno.gateway.control.messages import Address, AppHost, DomainNames
 from idunno.gateway.http import tls
+from idunno.gateway.protocols.web.core.hosts import HostNames
 from idunno.gateway.server import HttpServer
+from idunno.models.hosted.domain import Domain
 from idunno.wire import certificates
 from idunno.wire.calls import Role
 from idunno.wire.http_keys import hash_key, make_key
@@ -72,3 +75,38 @@ def test_a_certificate_without_its_key_is_refused(tmp_path: Path) -> None:
     other.write_bytes(certificates.make_key_and_csr("x")[0])
     with pytest.raises(OSError, match="KEY_VALUES_MISMATCH"):
         tls.http_context(certificate, str(other))
+
+
+def negotiate(server: ssl.SSLContext, name: str | None, offered: tuple[str, ...] = ("http/1.1", "h2")) -> str | None:
+    """The protocol of a handshake without a network."""
+    client, up, down = ssl._create_unverified_context(), ssl.MemoryBIO(), ssl.MemoryBIO()
+    client.set_alpn_protocols(offered)
+    ends = client.wrap_bio(down, up, server_hostname=name), server.wrap_bio(up, down, server_side=True)
+    for end in ends * 2:
+        with suppress(ssl.SSLWantReadError):
+            end.do_handshake()
+    return ends[0].selected_alpn_protocol()
+
+
+@pytest.mark.parametrize("has_wildcard", [False, True])
+def test_only_the_hosts_of_apps_offer_http_2(tmp_path: Path, has_wildcard: bool) -> None:
+    paths, hosts, named = renew(tmp_path), HostNames(), tls.NamedCertificates()
+    if has_wildcard:
+        named.change(dict.fromkeys(["*.ml.test", "ml.test"], "".join(Path(path).read_text() for path in paths)))
+    hosts.change_models(["shop"], ())
+    hosts.set_domain(DomainNames(Domain("ml.test", "files", 443, 80), of_nodes={"n1.ml.test"}))
+    hosts.assign({"own.test": AppHost("shop")}, ())
+    server = HttpServer(FakePredictions(), address=Address(is_open=True, cluster="c1"), host_names=hosts)
+    context = tls.following_context(*paths, by_name=named.find, is_app_host=server.is_app_host)
+    for _ in range(2):
+        assert {negotiate(context, name) for name in ("shop.ml.test", "SHOP.ml.test", "own.test")} == {"h2"}
+        others = ("ml.test", "absent.ml.test", "n1.ml.test", "shop.localhost", None)
+        assert {negotiate(context, name) for name in others} == {"http/1.1"}
+        assert negotiate(context, "shop.ml.test", ("http/1.1",)) == "http/1.1"
+        renew(tmp_path)
+
+
+def test_grpc_offers_only_http_2_at_any_name(tmp_path: Path) -> None:
+    context = tls.following_context(*renew(tmp_path), tls.HTTP_2, is_app_host=lambda name: name == "shop.test")
+    for name in ("shop.test", "box", None):
+        assert [negotiate(context, name, offered) for offered in (("http/1.1", "h2"), ("http/1.1",))] == ["h2", None]
