@@ -177,7 +177,7 @@ def test_a_waiting_body_that_outgrows_the_small_account_is_read_again():
 def test_strangers_who_overdraw_a_small_machine_leave_room_for_another_app():
     world = World(SMALL_MACHINE)
     first, second = (Sender(world, "public", config.BODY_BYTES_MAX) for _ in range(2))
-    for sender, mib in ((first, 40), (second, 10), (first, 22), (second, 52)):
+    for sender, mib in ((first, 2), (second, 60), (first, 60)):
         sender.go(mib * MIB)
     assert world.site.memory.is_full
     assert Sender(world, "shop", 50_000_000).go() == 200
