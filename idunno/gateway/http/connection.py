@@ -38,9 +38,6 @@ _NO_ADDRESS: Final[tuple[str, int]] = "", 0
 
 
 class Connection(asyncio.Protocol):
-    has_chunks = True
-    """False: the transport marks the end of a response."""
-
     def __init__(self, site: Site) -> None:
         self.site = site
         self.client = ""  # its address
@@ -415,7 +412,7 @@ class Connection(asyncio.Protocol):
         """Begin a streamed response to the first request in flight. `head`: its status line and
         headers. `sized`: the start of a body whose length follows from `head`."""
         head += request.id_header + request.note_header
-        self._is_chunked = sized is None and self.has_chunks and HTTP_1_0 not in request.headers
+        self._is_chunked = sized is None and HTTP_1_0 not in request.headers
         if self._is_chunked:
             head += b"transfer-encoding: chunked\r\n"
         elif sized is None:

@@ -36,6 +36,7 @@ class Site:
         self.connections: set[Served] = set()
         self.connections_max = 0
         self.sockets = 0  # the connections that have become WebSockets
+        self.streams = 0  # of the HTTP/2 connections at apps' hosts
         self.errors = Counter[int]()  # responses, by their status
         self.refusal: Callable[[IdunnoError], tuple[int, bytes, bytes]] = refusal
         # A prefix of paths with errors of their own, which have further headers.

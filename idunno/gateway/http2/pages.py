@@ -29,6 +29,9 @@ from idunno.models.hosted.web import Headers
 
 STREAMS_MAX: Final = 250
 """All tabs of a host share one connection, and each may keep several streams open."""
+SITE_STREAMS_MAX: Final = 4_096
+STREAMS_MIN: Final = 16
+"""Streams take memory but no descriptor. While an address has the most, a connection gets these."""
 FIRST_WINDOW_BYTES: Final = 65_535
 """That of HTTP/2. A stream gets the rest of WINDOW_BYTES when its body has room."""
 UPDATE_BYTES: Final = 32 * 1024
@@ -52,6 +55,10 @@ class PageConnection(Http2Connection["PageStream"]):
             self.shut_down()
 
     def _on_request(self, event: Any) -> None:
+        if self.site.streams >= SITE_STREAMS_MAX and len(self.streams) >= STREAMS_MIN:
+            self.h2.reset_stream(event.stream_id, ErrorCodes.REFUSED_STREAM)
+            return
+        self.site.streams += 1
         stream = self.streams[event.stream_id] = PageStream(self, event.stream_id)
         stream.begin(event.headers, has_body=event.stream_ended is None)
 
@@ -73,6 +80,7 @@ class PageConnection(Http2Connection["PageStream"]):
         stream.on_sent()
 
     def _on_closed(self, stream: PageStream) -> None:
+        self.site.streams -= 1
         stream.unsent = memoryview(b"")
         asyncio.get_running_loop().call_soon(stream.on_closed)  # its `inner` may be the caller
 

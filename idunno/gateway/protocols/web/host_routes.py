@@ -77,7 +77,9 @@ class HostRouter:
 
     def is_app_host(self, header: bytes) -> bool:
         name = host_name(header)
-        return bool(self._hosts.app_at(name) or self._local_models(name))
+        if (app := self._hosts.app_at(name)) is not None:
+            return not _is_other_kind(self._service, app.model, name, self._hosts)
+        return bool(self._local_models(name))
 
     def forget(self) -> None:
         """Call this when the host names have changed."""
@@ -170,10 +172,8 @@ class AppRouter(WebRouter):
 
     def __call__(self, request: Request) -> Handler:
         request.headers[APP_HOST] = b""
-        if self._assigned is not None and self._name not in self._hosts.assigned:  # NAME.DOMAIN
-            route = self._service.backend.routes.get(self._model)
-            if route is not None and route.signature is not None and route.signature.kind != WEB:
-                raise NotFound(UNKNOWN_HOST)
+        if self._assigned is not None and _is_other_kind(self._service, self._model, self._name, self._hosts):
+            raise NotFound(UNKNOWN_HOST)
         if self._is_public:
             request.headers[PUBLIC_HOST] = b""
         return super().__call__(request)
@@ -205,6 +205,15 @@ class AppRouter(WebRouter):
             raise NotReady("the settings of this host have changed while the request arrived: send it again")
         if self._is_public and why_no_app(self._service.backend.routes.get(model)):
             raise NotReady(UNAVAILABLE)
+
+
+def _is_other_kind(service: InferenceService, model: str, name: str, hosts: HostNames) -> bool:
+    """Whether `name` is NAME.DOMAIN of a model that is no web app. Strangers must not tell that
+    from an unknown name."""
+    if name in hosts.assigned:
+        return False
+    route = service.backend.routes.get(model)
+    return route is not None and route.signature is not None and route.signature.kind != WEB
 
 
 def _has_basic_key(request: Request) -> bool:

@@ -181,3 +181,11 @@ async def test_random_actions_cut_no_response_unnoticed_and_leave_nothing(browse
             browser.h2.reset_stream(number)
     browser.exchange()
     assert await browser.is_clean()
+
+
+async def test_a_connection_keeps_a_few_streams_while_its_address_has_the_most(browser):
+    browser.site.streams = pages.SITE_STREAMS_MAX
+    for _ in range(pages.STREAMS_MIN + 5):
+        browser.start()
+    browser.exchange()
+    assert (len(browser.calls), browser.link.closed) == (pages.STREAMS_MIN, False)

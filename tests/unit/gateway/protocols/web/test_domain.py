@@ -35,6 +35,11 @@ def test_its_names_need_a_key_unless_the_app_is_public(at, address):
 def test_other_names_below_it_get_404(at, address):
     front = with_domain(at(address))
     assert {front.send("GET /healthz", host=f"{name}.{DOMAIN}") for name in ("absent", "digits", "a.shop")} == {404}
+    assert [front.server.is_app_host(f"{name}.{DOMAIN}") for name in ("absent", "digits", "shop")] == [
+        False,
+        False,
+        True,
+    ]
 
 
 def test_names_of_nodes_and_assigned_hosts_win(at):
