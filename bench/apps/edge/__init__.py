@@ -1,0 +1,1 @@
+"""The gateway at the domain, with slow clients and with a browser."""
