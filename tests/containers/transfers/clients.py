@@ -21,6 +21,7 @@ LEAD_BYTES = {"container-unbuffered": 4_500_000, "files": 1_100_000}
 LAST_PAUSE_BYTES = 200_000
 """So much is left at the second pause, so the server may have written all."""
 HELD_BYTES_PER_S = 50_000
+FRESH_S, CONNECTS_MAX = 1.0, 5
 FORM = {"content-type": "multipart/form-data; boundary=b0und"}
 JSON = {"content-type": "application/json"}
 UPGRADE = {
@@ -78,9 +79,20 @@ def small_socket(sock, scale):
     return sock
 
 
+def fresh(connect):
+    """A new connection. On a busy machine, this thread may have left one idle for too long."""
+    for _ in range(CONNECTS_MAX - 1):
+        began = time.monotonic()
+        client = connect()
+        if time.monotonic() - began < FRESH_S:
+            return client
+        client.close()
+    return connect()
+
+
 def ask(way, path, body=b"", headers=JSON):
     """The body of the response to a fast request."""
-    with closing(way.connect_aside()) as client:
+    with closing(fresh(way.connect_aside)) as client:
         client.begin("POST" if body else "GET", path, way.headers | headers, len(body))
         client.send(body)
         status, content = client.status(), b"".join(iter(client.read, b""))
@@ -267,7 +279,7 @@ class Transfer:
 
     def _begin(self, method, path, headers, length):
         """It connects only now, since making a body can take longer than the idle time."""
-        self.client = self.way.connect()
+        self.client = fresh(self.way.connect)
         connection = {"connection": "close"} if self.cell.client == "close" else {}
         self.client.begin(method, self.way.prefix + path, self.way.headers | headers | connection, length)
 
