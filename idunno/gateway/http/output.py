@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from idunno.gateway.http.site import Site
 
 PIECE_BYTES: Final = 32 * 1024
-TRANSPORT_BYTES: Final = 160 * 1024
+TRANSPORT_BYTES: Final = 224 * 1024
 """What the buffers of a full transport take, with those of TLS."""
 FEW_BYTES: Final = 16 * 1024
 """So many are left to the kernel at a close. They are all on their way within a round trip."""

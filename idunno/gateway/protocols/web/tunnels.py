@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import math
+import ssl
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -185,14 +187,17 @@ class ClientSocket(Splice):
     def __init__(self, site: Site, flow: Flow, check: Callable[[], None]) -> None:
         super().__init__(flow, _BUFFER, CLOSE_FOR_CLIENT)
         self._site, self._check = site, check
+        self._tls: ssl.SSLObject | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
+        self._tls = transport.get_extra_info("ssl_object")
         self._site.connections.add(self)
         self._site.sockets += 1
         keep_alive(transport)  # an idle socket has no timeout
 
     def connection_lost(self, error: Exception | None) -> None:
+        self._pass_unread()
         super().connection_lost(error)
         self._site.sockets -= 1
         self._site.remove(self)
@@ -202,3 +207,13 @@ class ClientSocket(Splice):
             self._check()
         except IdunnoError:
             self.abort()
+
+    def _pass_unread(self) -> None:
+        """While reading is paused, uvloop's TLS takes up to 512 KiB more, and would drop them when
+        the client closes. They overdraw the tunnel's window, once."""
+        tls, self._tls, unread = self._tls, None, bytearray()
+        with suppress(ssl.SSLError):  # nothing more is whole
+            while tls is not None and (record := tls.read(READ_BYTES)):
+                unread += record
+        for start in range(0, len(unread), PIECE_BYTES):
+            self._flow.send(bytes(unread[start : start + PIECE_BYTES]))

@@ -339,9 +339,12 @@ def test_a_slow_client_that_still_sends_gets_all_and_the_close_frame(site, passe
         assert slow.has_ended()
 
 
-@every_way
-def test_a_slow_app_that_still_sends_gets_all_of_a_client_that_has_left(site):
-    with site.greeted("/web/m/late") as one:
+@pytest.mark.parametrize(("way", "is_secure"), [("local", False), ("link", False), ("link", True)])
+def test_a_slow_app_that_still_sends_gets_all_of_a_client_that_has_left(site, is_secure):
+    listener, tls = socket.create_server(("127.0.0.1", 0)), ssl._create_unverified_context() if is_secure else None
+    site.app.wait(site.server.listen(listener, own_context()[0] if is_secure else None))
+    with WebSocket(listener.getsockname()[1], "/web/m/late", tls) as one:
+        assert one.file.read(2) == b"hi"
         one.socket.sendall(server.BACKLOG)
     until(lambda: not (site.server._site.sockets or site.runner._tunnels.receivers), "the tunnel's end")
     site.get("/open")
