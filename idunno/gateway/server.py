@@ -1,6 +1,7 @@
 # All routes of one address on one HTTP server.
 from __future__ import annotations
 
+import asyncio
 import os
 import resource
 import time
@@ -150,10 +151,18 @@ class HttpServer(Server):
             self._site.upload_path = UPLOAD_PATH.encode()
             self._site.is_app_host = self._by_host.is_app_host
         self._site.store_durable = None if connect is no_node else durable.submit
-        if address.protocol == GRPC:
+        self._is_grpc = address.protocol == GRPC
+        if self._is_grpc:
             from idunno.gateway.protocols.grpc.connection import GrpcConnection
 
             self._connection = GrpcConnection
+
+    def _choose_protocol(self, negotiated: str | None) -> asyncio.Protocol:
+        if negotiated != "h2" or self._is_grpc:
+            return super()._choose_protocol(negotiated)
+        from idunno.gateway.http2.pages import PageConnection  # most gateways never need h2
+
+        return PageConnection(self._site)
 
     def trust_proxies(self, networks: str) -> None:
         self._access.proxies = TrustedProxies(networks)

@@ -18,7 +18,7 @@ import numpy as np
 from idunno.base.errors import IdunnoError, NotFound
 from idunno.gateway.access.core.keys import Key, Keys
 from idunno.gateway.control.messages import Connect
-from idunno.gateway.http.tls import http_context
+from idunno.gateway.http.tls import HTTP_2, http_context
 from idunno.gateway.inference.core.request import Body, InferenceRequest, Load, ModelRoute, Outputs, PackedRows, Tensor
 from idunno.inputs.common.rows import Budget
 from idunno.inputs.formats import open_source
@@ -189,7 +189,7 @@ def _opened(folder: Path, keys: Keys) -> SSLContext:
     for name, content in {"ca.pem": authority[0], "box.pem": shown, "box.key": secret, "key": key.encode()}.items():
         (folder / name).write_bytes(content)
     keys.change([Key("k1", hash_key(key.encode()), "shop", "user")])
-    return http_context(str(folder / "box.pem"), str(folder / "box.key"), "h2")
+    return http_context(str(folder / "box.pem"), str(folder / "box.key"), HTTP_2)
 
 
 async def serve(port: int, protocol: str = "", folder: str = "") -> None:

@@ -410,7 +410,7 @@ class Connection(asyncio.Protocol):
 
     def send_head(self, request: Request, head: bytes, sized: bytes | None = None) -> None:
         """Begin a streamed response to the first request in flight. `head`: its status line and
-        headers. `sized`: the start of a body whose length follows from `head`."""
+        headers. `sized`: the whole body, or b"" if its length follows from `head`."""
         head += request.id_header + request.note_header
         self._is_chunked = sized is None and HTTP_1_0 not in request.headers
         if self._is_chunked:
@@ -424,8 +424,12 @@ class Connection(asyncio.Protocol):
             head += b"connection: close\r\n"
         elif HTTP_1_0 in request.headers:
             head += b"connection: keep-alive\r\n"
-        self.charge_output(request)
-        self.output.write(b"%b\r\n%b" % (head[1:] if request is self._prefix_sent else head, sized or b""))
+        data = b"%b\r\n%b" % (head[1:] if request is self._prefix_sent else head, sized or b"")
+        if sized and len(data) <= PIECE_BYTES and not self.output.is_full:  # most responses
+            self._transport.write(data)
+        else:
+            self.charge_output(request)
+            self.output.write(data)
         self._prefix_sent = self._streaming = request
 
     def stream(self, request: Request, piece: bytes) -> bool:
@@ -473,12 +477,12 @@ class Connection(asyncio.Protocol):
             if (response := request.response) is None:
                 break
             in_flight.popleft()
-            if len(response) <= PIECE_BYTES:
-                self._transport.write(response)
-            else:
+            if len(response) > PIECE_BYTES:
                 request.response = b""
                 self.charge_output(request)
                 output.write(response)
+            elif response:
+                self._transport.write(response)
             if output.reserved:
                 output.reserve(0)
             if request.size:

@@ -1,8 +1,7 @@
 """The budget for the bytes of all requests and responses in flight (decision 112).
 
 Rule 1: an account may hold twice what is then free, so one app leaves a third to the others.
-Rule 2: one that holds almost nothing may always take a body. That can overdraw the budget, but
-        never beyond twice its size.
+Rule 2: one that holds almost nothing may overdraw the budget with a body, up to twice its size.
 Rule 3: a body of known length reserves all its bytes before it is read, since partial reservations
         could deadlock. Of those that are counted as they arrive, the oldest never waits.
 """

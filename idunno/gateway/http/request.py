@@ -130,7 +130,7 @@ class Request:
             is_for_app = APP_HOST in self.headers
             if site.below is not None and not is_for_app and self.target.startswith(site.below[0]):
                 status, body, kind, headers = site.below[1](self, error)
-            elif is_for_person(self.headers):
+            elif wants_page(self.headers):
                 status, body, kind, headers = error.http_status, refusal_page(error), HTML, PAGE_HEADERS
             else:
                 status, body, kind = self.connection.refusal(error)
@@ -213,7 +213,7 @@ def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
     return error.http_status, msgspec.json.encode({"error": str(error), "code": error.code}), JSON
 
 
-def is_for_person(headers: Mapping[bytes, bytes]) -> bool:
+def wants_page(headers: Mapping[bytes, bytes]) -> bool:
     """Whether a browser shows the response, at an app's host or at an unknown one."""
     accepted = headers.get(b"accept", b"")
     is_java = b"image/gif" in accepted  # its URL connections ask for HTML by default

@@ -64,11 +64,8 @@ class Server:
         return any(connection.is_transferring for connection in self._site.connections)
 
     def _choose_protocol(self, negotiated: str | None) -> asyncio.Protocol:
-        if negotiated != "h2" or self._connection is not Connection:
-            return self._connection(self._site)
-        from idunno.gateway.http2.pages import PageConnection  # most gateways never need h2
-
-        return PageConnection(self._site)
+        """For a connection whose TLS handshake has agreed on this protocol."""
+        return self._connection(self._site)
 
     def set_readiness(self, readiness: Readiness) -> None:
         self._site.is_unready = readiness.is_stopping

@@ -61,7 +61,7 @@ class Http2Connection(asyncio.Protocol, Generic[S]):
         self._is_sending = False
         self._control_bytes = 0  # written since the output became full
         self._is_reading = True
-        self._has_sent_much = False  # more than the client reads at once
+        self._data_bytes = 0  # sent so far
         self._idle_since = self._phase_since = self._checked_at = site.now
         self._phase: Literal["open", "warned", "draining", "drained", "closed"] = "open"  # rules 2 and 4
 
@@ -191,7 +191,8 @@ class Http2Connection(asyncio.Protocol, Generic[S]):
         if self._phase == "warned" and now - self._phase_since > config.LINGER_S:
             self._drain()
         idle_s = 0.0 if self.streams else now - max(self._idle_since, self.moved_at)
-        if self._phase == "drained" and idle_s > (config.PAUSE_S if self._has_sent_much else config.LINGER_S):
+        may_be_reading = self._data_bytes > FRAME_BYTES  # an idle client may answer no ping
+        if self._phase == "drained" and idle_s > (config.PAUSE_S if may_be_reading else config.LINGER_S):
             self._close(config.LINGER_S)
         elif idle_s > config.IDLE_S:
             self.shut_down()
@@ -255,11 +256,12 @@ class Http2Connection(asyncio.Protocol, Generic[S]):
             if (room := min(self.h2.local_flow_control_window(stream.number), FRAME_BYTES)) <= 0:
                 self._blocked[stream] = None
                 return
-            self.h2.send_data(stream.number, bytes(stream.unsent[:room]))
+            self.h2.send_data(stream.number, data := bytes(stream.unsent[:room]))
+            self._data_bytes += len(data)
             stream.unsent, self.moved_at = stream.unsent[room:], self.site.now
         self.h2.earn(RESPONSE_CREDIT)
         if stream.unsent:
-            self._ready[stream], self._has_sent_much = None, True
+            self._ready[stream] = None
         else:
             stream.unsent = memoryview(b"")  # an empty slice keeps all its bytes
             self._on_sent(stream)

@@ -19,6 +19,7 @@ from idunno.base.errors import IdunnoError
 from idunno.base.sockets.delivery import Delivery
 from idunno.gateway.http.connection import Connection
 from idunno.gateway.http.errors import Misdirected
+from idunno.gateway.http.guard import host_name
 from idunno.gateway.http.heads import HEAD_END
 from idunno.gateway.http.output import PIECE_BYTES
 from idunno.gateway.http.request import Request
@@ -44,6 +45,7 @@ class PageConnection(Http2Connection["PageStream"]):
     def __init__(self, site: Site) -> None:
         super().__init__(site, STREAMS_MAX)
         self._owed = 0  # of the connection's window
+        self._served: set[str] = set()  # the hosts so far
 
     @property
     def is_transferring(self) -> bool:
@@ -53,6 +55,15 @@ class PageConnection(Http2Connection["PageStream"]):
         super().check_timeouts()
         if self.site.is_unready:  # as `Connection: close` does for HTTP/1.1
             self.shut_down()
+
+    def check_host(self, authority: bytes) -> None:
+        """Raises Misdirected."""
+        if self.site.is_app_host(authority):
+            self._served.add(host_name(authority))
+            return
+        if host_name(authority) in self._served:  # it was an app's, so the browser would ask here again
+            self.shut_down()
+        raise Misdirected("this connection is for the hosts of web apps: open another one for this host")
 
     def _on_request(self, event: Any) -> None:
         if self.site.streams >= SITE_STREAMS_MAX and len(self.streams) >= STREAMS_MIN:
@@ -114,8 +125,7 @@ class PageStream(asyncio.Transport):
         self._wants_body = (b":method", b"HEAD") not in headers
         try:
             head = request_head(headers, has_body=has_body)
-            if not self.outer.site.is_app_host(head.host):
-                raise Misdirected("this connection is for the hosts of web apps: open another one for this host")
+            self.outer.check_host(head.host)
         except IdunnoError as error:
             self._left = None
             self.inner.fail(error)

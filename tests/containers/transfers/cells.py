@@ -83,7 +83,10 @@ def _exists(cell):
     if cell.target == "container-elsewhere":  # the node that stops only passes it on
         return (cell.client, cell.node) == ("stop", "other") and cell.path != "link"
     if cell.client in SPANNING:
-        return cell.target in ("app", "container") and cell.direction == "download" and cell.path != "link"
+        # The gateway takes the app's plain response whole. The others stay in their process.
+        return (
+            cell.target in ("app", "app-events", "container") and cell.direction == "download" and cell.path != "link"
+        )
     if cell.is_h2 and (is_closing or cell.deployment not in WEB_APPS or cell.target == "websocket"):
         return False
     if cell.path == "h2-wide" and cell.direction == "upload":

@@ -103,7 +103,7 @@ class Keys:
     def find(self, text: bytes, now: float) -> KeyState | None:
         """It may have expired."""
         state = self._states.get(hash_key(text))
-        if state is not None:
+        if state is not None and now >= state.report_at:
             self.note_use(state, now)
         return state
 

@@ -56,7 +56,11 @@ class WebStepRequest(InferenceRequest):
         head, data = (None, b"") if pin else (call.head, call.body.content)
         self.call, self.pin, self.can_read_logs, self.is_unrepeatable = call, pin, request.can_read_logs, False
         self.web_step = message = WebStep(
-            *(0, "", [len(data)], False, 0.0),
+            id=0,
+            kind="",
+            sizes=[len(data)],
+            tensors=False,
+            left_s=0.0,
             stream=call.id,
             step=step,
             keep_s=call.keep_s,
@@ -104,7 +108,8 @@ class WebCall(OpenCall):
         return self.may_repeat and not self.events and self._attempts < ATTEMPTS_MAX
 
     def start(self) -> None:
-        self._close()
+        if self._attempts:
+            self._close()
         self.id, self._attempts, self.version = next(self.calls.ids), self._attempts + 1, self.request.version
         self._submit("open")
 

@@ -1,6 +1,7 @@
 """How much of an app's response the gateway takes from its process at once (decision 112).
 
-Rule 1: room for an event is reserved before it is asked for, except for a small one.
+Rule 1: room for an event is reserved before it is asked for. The opening needs none, but gets less
+        the more calls are open. Most responses fit, and so take one step.
 Rule 2: only a GET is refused after it has run, since its client can repeat it.
 """
 
@@ -9,6 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from idunno.base.errors import Exhausted
+from idunno.gateway.http.memory import Account
 from idunno.gateway.http.output import CROWDED, TRANSPORT_BYTES
 from idunno.gateway.http.request import Request
 from idunno.gateway.inference.core.web_calls import WebCall
@@ -19,9 +21,13 @@ SMALL_EVENT_BYTES: Final = 64 * 1024
 
 def event_bytes(request: Request, call: WebCall) -> int:
     """The limit on the data of the call's next event. Raises Exhausted."""
+    account = request.account.share.responses
     if call.pin is None:
-        return _opening_bytes(request, len(call.calls.open))
-    output, account = request.connection.output, request.account.share.responses
+        if account.used > account.memory.half // 2:
+            return _opening_bytes_under_pressure(account)
+        size = WHOLE_BYTES_MAX // len(call.calls.open)  # they may all respond at the same moment
+        return size if size > SMALL_EVENT_BYTES else SMALL_EVENT_BYTES
+    output = request.connection.output
     if output.is_full:
         return 1  # only so that the process keeps the call
     output.reserve(0)
@@ -36,13 +42,9 @@ def event_bytes(request: Request, call: WebCall) -> int:
     return size
 
 
-def _opening_bytes(request: Request, open_calls: int) -> int:
-    """Most responses fit, and so take one step. All open calls may respond at the same moment."""
-    account = request.account.share.responses
-    quarter = account.memory.bytes_max // 4
-    if account.used <= quarter:
-        return max(SMALL_EVENT_BYTES, WHOLE_BYTES_MAX // open_calls)
-    if account.used > 3 * quarter and not account.make_room(0):  # only what rule 2 lets pass gets there
+def _opening_bytes_under_pressure(account: Account) -> int:
+    """Raises Exhausted once the responses that rule 2 lets pass have overdrawn the account."""
+    if account.used > account.memory.bytes_max * 3 // 4 and not account.make_room(0):
         raise Exhausted(CROWDED)
     return SMALL_EVENT_BYTES
 

@@ -14,8 +14,7 @@ from idunno.gateway.control.messages import AppHost
 from idunno.gateway.http2.pages import PageConnection
 from idunno.gateway.inference.core.request import Chunk
 from idunno.gateway.inference.core.web_calls import WebResponse
-from tests.unit.gateway.protocols.web.front import KEY, Front
-from tests.unit.gateway.protocols.web.test_domain import DOMAIN_PORT, with_domain
+from tests.unit.gateway.protocols.web.front import DOMAIN_PORT, KEY, Front, with_domain
 from tests.unit.gateway.transport import Transport
 
 PUBLIC, PRIVATE, BEARER = "open.ml.test", "shop.ml.test", ("authorization", f"Bearer {KEY}")

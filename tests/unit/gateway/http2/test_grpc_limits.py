@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from h2.settings import SettingCodes
 
-from tests.unit.gateway.protocols.test_grpc import Client, infer
+from tests.unit.gateway.http2.grpc_client import Client, infer
 
 pytestmark = pytest.mark.usefixtures("little_credit")
 

@@ -11,7 +11,7 @@ from idunno.gateway.http import config
 from idunno.gateway.http.memory import Memory
 from idunno.gateway.http2.pages import FIRST_WINDOW_BYTES
 from tests.unit.gateway.http2.browser import BEARER, PRIVATE, PUBLIC, begin, end, respond
-from tests.unit.gateway.protocols.web.test_domain import DOMAIN
+from tests.unit.gateway.protocols.web.front import DOMAIN
 
 BODY = random.Random(1).randbytes(1_200_000)
 
@@ -23,6 +23,13 @@ async def test_each_stream_is_authorized_by_its_own_authority(browser):
     assert [browser.ask(host=host).outcome for host in (PRIVATE, f"{PRIVATE.upper()}:443")] == [401, 401]
     assert browser.ask(("host", PRIVATE), host="").outcome == 401
     assert len(browser.calls) == 2
+
+
+async def test_a_host_that_is_no_longer_an_apps_ends_its_connection(browser):
+    browser.ask()
+    respond(browser.calls[0])
+    browser.front.assign({})
+    assert (browser.ask().outcome, browser.link.closed) == (421, True)
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD"])

@@ -7,15 +7,19 @@ import base64
 from msgspec.structs import replace
 
 from idunno.gateway.access.core.keys import Key, Keys
+from idunno.gateway.control.messages import Address, DomainNames
 from idunno.gateway.inference.core.web_calls import WebResponse
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.web.core.hosts import HostNames
 from idunno.gateway.server import HttpServer
+from idunno.models.hosted.domain import Domain
 from idunno.wire.http_keys import hash_key
 from tests.support.fake_models import FakePredictions
 from tests.unit.gateway.transport import Client
 
 KEY = "idunno_http_" + "a" * 52
+DOMAIN, SHOP, BEARER = "ml.test", "shop.ml.test", f"authorization: Bearer {KEY}"
+DOMAIN_PORT = Address(is_open=True, cluster="c1")
 HANDSHAKE = ["connection: upgrade", "upgrade: websocket", "sec-websocket-key: a"]
 UPLOAD = [f"content-length: {1 << 30}"]
 
@@ -69,6 +73,13 @@ class Front:
     @property
     def seen(self):
         return [b": ".join(header).decode() for header in self.heads[-1].headers[1:]]
+
+
+def with_domain(front, **names):
+    front.hosts.change_models(front.backend.routes, ())
+    front.hosts.set_domain(DomainNames(Domain(DOMAIN, "files", 443, 80), **names))
+    front.server.host_names_changed()
+    return front
 
 
 def basic(password):

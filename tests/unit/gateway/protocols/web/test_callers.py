@@ -8,8 +8,7 @@ from idunno.gateway.access.core.keys import Key
 from idunno.gateway.control.messages import Address, AppHost
 from idunno.runtimes.web.container.headers import request_head
 from idunno.wire.http_keys import hash_key
-from tests.unit.gateway.protocols.web.front import HANDSHAKE, KEY, UPLOAD
-from tests.unit.gateway.protocols.web.test_domain import BEARER, DOMAIN, SHOP, with_domain
+from tests.unit.gateway.protocols.web.front import BEARER, DOMAIN, HANDSHAKE, KEY, SHOP, UPLOAD, with_domain
 
 DOMAIN_PORT = Address(is_open=True, cluster="c1", trusted_proxies="")
 FORGED = ["x-forwarded-for: 6.6.6.6", "x_forwarded_host: evil.test", "forwarded: for=6.6.6.6", "remote_user: root"]

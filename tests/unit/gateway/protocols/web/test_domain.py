@@ -4,21 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from idunno.gateway.control.messages import Address, AppHost, DomainNames
-from idunno.models.hosted.domain import Domain
-from tests.unit.gateway.protocols.web.front import KEY, basic
+from idunno.gateway.control.messages import Address, AppHost
+from tests.unit.gateway.protocols.web.front import BEARER, DOMAIN, DOMAIN_PORT, KEY, SHOP, basic, with_domain
 
-DOMAIN, SHOP, BEARER = "ml.test", "shop.ml.test", f"authorization: Bearer {KEY}"
-LOOPBACK, OPEN, DOMAIN_PORT = Address(), Address(is_open=True), Address(is_open=True, cluster="c1")
+LOOPBACK, OPEN = Address(), Address(is_open=True)
 PROBE, FROM_APP = "GET /.well-known/acme-challenge/idunno", "sec-fetch-site: same-site"
 everywhere = pytest.mark.parametrize("address", [LOOPBACK, OPEN, DOMAIN_PORT])
-
-
-def with_domain(front, **names):
-    front.hosts.change_models(front.backend.routes, ())
-    front.hosts.set_domain(DomainNames(Domain(DOMAIN, "files", 443, 80), **names))
-    front.server.host_names_changed()
-    return front
 
 
 @everywhere

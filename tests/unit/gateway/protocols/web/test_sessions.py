@@ -12,8 +12,7 @@ from idunno.gateway.access.core.keys import Key
 from idunno.gateway.access.core.session_cookie import LIFETIME_S, RENEWAL_S, Scope, set_cookie_line
 from idunno.gateway.control.messages import Address, AppHost
 from idunno.wire.http_keys import hash_key
-from tests.unit.gateway.protocols.web.front import HANDSHAKE, KEY, UPLOAD, basic
-from tests.unit.gateway.protocols.web.test_domain import BEARER, DOMAIN, SHOP, with_domain
+from tests.unit.gateway.protocols.web.front import BEARER, DOMAIN, HANDSHAKE, KEY, SHOP, UPLOAD, basic, with_domain
 
 OPEN, HOST, OTHER_KEY = Address(is_open=True), "shop.test", "idunno_http_" + "b" * 52
 HOSTS = {HOST: AppHost("shop"), "twin.test": AppHost("shop"), "open.test": AppHost("shop", is_public=True)}
