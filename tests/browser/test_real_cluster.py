@@ -46,6 +46,7 @@ def test_the_dashboard_of_a_real_cluster(page, tmp_path):
         leave(page)
 
 
+@pytest.mark.lengthy
 def test_an_incident_is_handled_in_the_dashboard(page, tmp_path):
     with Cluster(1) as cluster:
         link = cluster.up()["dashboard"]

@@ -56,10 +56,10 @@ def path_and_query(route: str) -> tuple[bytes, bytes]:
 def is_declared(request: WebRequest, route: str) -> bool:
     """Whether the request is for `route`, which is free of effects. "": the app has none.
     A body that streams cannot be sent again, so it never counts."""
-    if request.tunnel:
+    if not route or request.tunnel or request.method != "POST":
         return False
     path, query = path_and_query(route)
-    return bool(route) and request.method == "POST" and request.path == path and query in (b"", request.query)
+    return request.path == path and query in (b"", request.query)
 
 
 def is_heartbeat(request: WebRequest, response_headers: Headers) -> bool:

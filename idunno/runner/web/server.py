@@ -203,11 +203,11 @@ class WebServer:
             call.step = None
             self._close(call)
             return self._respond(step.id)
-        return self._answer_if_ready(call)
+        return self._answer_if_ready(call) if call.status or call.error else None
 
     def _new_call(self, number: int, request: WebRequest, body: bytes) -> AppCall:
         """Raises Exhausted, ModelFailed."""
-        if max(len(self._running), len(self._calls)) >= REQUESTS_MAX:
+        if len(self._running) >= REQUESTS_MAX or len(self._calls) >= REQUESTS_MAX:
             raise Exhausted(f"the app has {REQUESTS_MAX} open requests: try again later")
         if not request.tunnel:
             declared = is_declared(request, self._context.signature.route)
@@ -237,7 +237,8 @@ class WebServer:
             self._ended_s.append(min(time.monotonic() - opened_s, self._timeout_s))
             if not call.is_complete:
                 call.error = call.error or ModelFailed("the app did not finish its response")
-            self._answer_if_ready(call)
+            if call.step is not None:
+                self._answer_if_ready(call)
 
     def _on_progress(self, call: AppCall, is_start: bool) -> None:
         """At once: what the app does next may block the loop."""

@@ -51,6 +51,7 @@ def test_hive_folders_in_splits_equal_the_library(lake, churn, suffix):
     assert lake.info.dataset.files_done == lake.info.dataset.files
 
 
+@pytest.mark.sampled_in_ci
 @pytest.mark.parametrize("suffix", SUFFIXES)
 def test_code_gets_hive_keys_and_rows_are_numbered_in_their_file(lake, suffix):
     lake.put(f"x=4/t.{suffix}", {"z": range(30_000), "b": ['a "long",\ntext'] * 30_000})

@@ -78,6 +78,7 @@ def test_doctor_leads_from_a_blocked_gateway_port_to_working_links():
         await_no_faults(a, "links", "gateway links")
 
 
+@pytest.mark.lengthy
 def test_the_messages_lead_a_laptop_to_its_first_requests():
     with machines("ml-a", "ml-b", "laptop") as (a, colleague, laptop):
         form_cluster(a)

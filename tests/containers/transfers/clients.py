@@ -1,8 +1,10 @@
 """What the client of each cell does, and how it judges the outcome."""
 
+import fcntl
 import json
 import socket
 import struct
+import termios
 import time
 import zlib
 from collections.abc import Callable
@@ -232,6 +234,8 @@ class Transfer:
         sent = LEAD_BYTES.get(self.cell.target, 0) + 50_000
         self.client.send(body[:sent])
         if self.way.losing_packets:
+            # With lost bytes, the client's kernel would back off, and stay silent for minutes.
+            awaited(lambda: _is_acknowledged(self.client.sock) or None, "the start", self.scale.patience_s)
             with self.way.losing_packets():
                 time.sleep(self.scale.patience_s)
             self.client.sock.settimeout(self.scale.spanning_s)
@@ -330,6 +334,11 @@ class Transfer:
 
     def _awaited_note(self):
         return awaited(self._note, "the target to see the end", self.scale.patience_s)
+
+
+def _is_acknowledged(sock):
+    """Whether the peer has all that was sent."""
+    return not any(fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(4)))
 
 
 @contextmanager

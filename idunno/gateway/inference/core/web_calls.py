@@ -108,7 +108,7 @@ class WebCall(OpenCall):
         return self.may_repeat and not self.events and self._attempts < ATTEMPTS_MAX
 
     def start(self) -> None:
-        if self._attempts:
+        if self.pin is not None:
             self._close()
         self.id, self._attempts, self.version = next(self.calls.ids), self._attempts + 1, self.request.version
         self._submit("open")
@@ -126,7 +126,8 @@ class WebCall(OpenCall):
         self.calls.open.discard(self)
         if self._step is not None and self._step.trip is None:  # it is still queued
             self._step.finished, self._step = True, None
-        self._close()
+        if self.pin is not None:
+            self._close()
 
     def finish(self, outcome: Outcome) -> None:
         if isinstance(outcome, IdunnoError) and (self.pin or (self._step and self._step.trip)):
@@ -199,6 +200,5 @@ class WebCall(OpenCall):
 
     def _close(self) -> None:
         """The app gets `http.disconnect`, unless its response is complete."""
-        if self.pin is not None:
-            step, self.pin, self._step = WebStepRequest(self, "close", self.calls.clock() + self.timeout_s), None, None
-            self.calls.backend.submit(step)
+        step, self.pin, self._step = WebStepRequest(self, "close", self.calls.clock() + self.timeout_s), None, None
+        self.calls.backend.submit(step)
