@@ -40,6 +40,7 @@ from idunno.ipc.start_slots import WaitForIdle, no_wait
 from idunno.models.hosted.devices import Gpu
 from idunno.models.hosted.needs import UNREPORTED, Resources
 from idunno.models.hosted.web import WEB
+from idunno.scheduler.api.processes import ProcessEnd
 from idunno.scheduler.core.common.messages import (
     DEMAND,
     MODEL_FILES,
@@ -301,6 +302,12 @@ class Agent:
         """What this worker does to set the version up; "": nothing to report."""
         host = self._hosts.get((model, version))
         return "" if host is None else host.progress
+
+    def process_ends(self, model: str) -> list[ProcessEnd]:
+        return []
+
+    def lost_states(self) -> list[tuple[str, ProcessEnd]]:
+        return []
 
     def report_demand(self, demands: list[Demand]) -> None:
         """Forward the request counts of this node's gateway to the scheduler."""

@@ -28,10 +28,10 @@ from idunno.sandbox.child.container_usage import UsageFile
 from idunno.sandbox.containers import creation, stopping
 from idunno.sandbox.containers.enclosure import Enclosure
 from idunno.sandbox.containers.links import Links
-from idunno.sandbox.containers.meter import Meter
 from idunno.sandbox.containers.network import DNS_PORT, Network, link_address
 from idunno.sandbox.containers.refusals import Refusals
 from idunno.sandbox.containers.users import new_users
+from idunno.sandbox.metering.meter import Meter
 from idunno.sandbox.volumes import replaced_links
 from idunno.sandbox.volumes.layout import VolumeMount
 

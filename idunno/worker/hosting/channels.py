@@ -115,8 +115,14 @@ class Listener(Protocol):
         """Called again when the signature has changed."""
         ...
 
-    async def channel_closes(self, channel: ProcessChannel) -> None:
-        """Returns when the channel is unused."""
+    async def channel_closes(self, channel: ProcessChannel, *, is_patient: bool = False) -> None:
+        """Returns when the channel is unused, or at the end of the drain. `is_patient`: the drain
+        has no end and closes no WebSocket. It may be cancelled, and followed by an ordinary one."""
+        ...
+
+    async def close_if_idle(self, channel: ProcessChannel) -> bool:
+        """Close the channel only if it has no request, stream or WebSocket, and return whether it
+        is closed. `channel_opened` undoes that."""
         ...
 
     def channel_closed(self, channel: ProcessChannel) -> None:

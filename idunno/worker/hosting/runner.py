@@ -112,6 +112,20 @@ class Runner(Protocol):
         """As in Activity."""
         ...
 
+    @property
+    def cpu_s(self) -> float:
+        """The CPU time that the process and its container have used."""
+        ...
+
+    @property
+    def exit_reason(self) -> str:
+        """How it has ended, without its output. Only once it is not `alive`."""
+        ...
+
+    async def unsaved_files(self) -> list[str]:
+        """Some of the data files that it has changed outside a volume, which its end would lose."""
+        ...
+
     async def cpu_times(self) -> dict[int, CpuTimes]:
         """Those of the process and of each process in its container, by their ids."""
         ...
@@ -207,6 +221,16 @@ class Runner(Protocol):
     async def close(self) -> None:
         """Stop the process in order; returns when it is gone. A task that still runs on it gets
         NotReady. Cancelling this does not shorten the stop."""
+        ...
+
+    async def close_when_done(self) -> None:
+        """As `close`, but its open requests, streams and background work have no time limit, until
+        `close` is called too."""
+        ...
+
+    async def withdraw_if_idle(self, since_s: float) -> bool:
+        """Stop its online requests, unless it has open work or `last_request_s` is after `since_s`.
+        After True, the caller closes it. After False, it serves as before."""
         ...
 
 

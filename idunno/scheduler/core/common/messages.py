@@ -65,6 +65,8 @@ class Assignment(msgspec.Struct, frozen=True):
     has_settings: bool = False  # its name has some, which the worker reads from its own state machine
     has_volume: bool = False  # likewise
     slots: tuple[Slot, ...] = ()  # its replicas on this worker's GPUs; they may change too
+    sleep_after_s: int = 0  # its processes end when they have been idle for so long; 0: never. This may change too
+    replaces: int = 0  # the serving version that ends when this one serves; 0: none, as for a canary. Likewise
 
 
 class AskFiles(msgspec.Struct, frozen=True):
@@ -117,6 +119,16 @@ class ReplicaReport(msgspec.Struct, frozen=True):
     wants_restart: bool = False  # until it has restarted
 
 
+class Sleeper(msgspec.Struct, frozen=True):
+    """The state on a worker of a version that sleeps when it is idle."""
+
+    model: str
+    version: int
+    is_asleep: bool  # it has no process, and starts none
+    wake_ms: int = 0  # how long its last start took; 0: it has had none since the node started
+    obstacle: str = ""  # why it is awake although it is idle
+
+
 class Poll(msgspec.Struct, frozen=True):
     """A worker asks for tasks and reports its state. The response comes when there is something to
     send, or after `wait_s`."""
@@ -142,6 +154,7 @@ class Poll(msgspec.Struct, frozen=True):
     full_models: list[str] | None = None
     has_relay: bool = False  # containers get their ports, whatever `network_for` says
     replicas: list[ReplicaReport] = []
+    sleepers: list[Sleeper] = []
 
 
 class Share(msgspec.Struct, frozen=True):

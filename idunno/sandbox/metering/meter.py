@@ -5,6 +5,7 @@ from __future__ import annotations
 import heapq
 import os
 import stat
+import threading
 import time
 from collections.abc import Callable, Container, Iterator
 from contextlib import suppress
@@ -18,15 +19,11 @@ from idunno.sandbox.caches.opened import OpenCaches
 from idunno.sandbox.child import namespaces
 from idunno.sandbox.child.container_usage import CHANGES_MAX, Change, Usage, UsageFile
 from idunno.sandbox.containers.stopping import ENDED
+from idunno.sandbox.metering.counters import CounterReader
+from idunno.sandbox.metering.pace import INTERVAL_S, PAUSE_FACTOR, FilesPace, MemoryPace, Work
 
-INTERVAL_S: Final = 0.2
-SETTLING_S: Final = 6.0
-"""Memory is measured for this long after the last work: a fork or exit distorts one sample."""
-FILES_INTERVAL_S: Final = 0.5
-FILES_PAUSE_MAX_S: Final = 3.0
+TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 SHARES_PAUSE_MAX_S: Final = 5.0
-PAUSE_FACTOR: Final = 500
-"""A slow measurement is repeated after this multiple of its CPU time."""
 GROWTH_BYTES: Final = 16 * 1024**2
 """After so much growth, shared pages are counted again at once: a fork only looks like growth."""
 ENTRY_BYTES: Final = 4 * 1024
@@ -56,47 +53,46 @@ class Meter:
         self._working, self._kept, self._caches = os.path.normpath(working), kept, caches
         self._first, self._processes, self._scratch, self._file = first, first.parent, Path(scratch), file
         self._segments = _open_segments(first)
-        self._cpu_ticks = self._last_ticks = 0
+        self._reader = CounterReader(self._processes, scratch)
+        self._files_pace = FilesPace(self._reader.storage, self._reader.written_bytes)
+        self._files_due = threading.Semaphore(0)
         self._stored_bytes = self._memory_file_bytes = 0
         self._shared_bytes = self._mapped_bytes = self._resident_then = 0
         self._shared_due_s = 0.0
 
     def watch_processes(self) -> None:
         """Never returns."""
-        memory, settled_s = 0, 0.0
+        work, memory_pace, memory = Work(), MemoryPace(), 0
         while True:
-            counts = self._of_each(_ticks_and_threads)
-            ticks, threads = sum(ticks for ticks, _ in counts), sum(threads for _, threads in counts)
-            if ticks != self._last_ticks or not memory:
-                settled_s = time.monotonic() + SETTLING_S
+            counters, now_s = self._reader.counters(), time.monotonic()
+            work.add(counters.ticks)
             before = memory
-            if time.monotonic() < settled_s:
+            if memory_pace.begin_if_due(counters, work, now_s) or not memory:
                 memory = self._memory_bytes()
             lasting = min(before, memory)  # a child of vfork briefly shows all of its parent's
-            self._cpu_ticks += max(0, ticks - self._last_ticks)  # a process may take its time along
-            self._last_ticks = ticks
-            cpu_s = self._cpu_ticks / os.sysconf("SC_CLK_TCK")
-            unmapped = max(0, self._memory_file_bytes - self._mapped_bytes)
-            cached = (self._caches.size_bytes, self._caches.excess_bytes) if self._caches else (0, 0)
-            self._file.write(Usage(cpu_s, lasting + unmapped, threads, self._stored_bytes, *cached))
+            self._report(work.ticks / TICKS_PER_S, lasting, counters.threads)
+            if self._files_pace.begin_if_due(work, now_s):
+                self._files_due.release()
             time.sleep(INTERVAL_S)
 
     def watch_files(self) -> None:
-        """Never returns. The pause has a maximum only while the container works."""
+        """Never returns. It has its own thread, because many files take seconds."""
         while True:
-            before_s, ticks = time.thread_time(), self._cpu_ticks
+            self._files_due.acquire()
+            before_s = time.thread_time()
             self._measure_files()
             if self._caches is not None:
-                self._caches.measure(sum(self._of_each(_written_bytes)))
-            pause_s = (time.thread_time() - before_s) * PAUSE_FACTOR
-            due_s = time.monotonic() + pause_s
-            time.sleep(min(FILES_PAUSE_MAX_S, max(FILES_INTERVAL_S, pause_s)))
-            while ticks == self._cpu_ticks and time.monotonic() < due_s:
-                time.sleep(FILES_INTERVAL_S)
+                self._caches.measure(self._reader.written_bytes())
+            self._files_pace.end(time.thread_time() - before_s, time.monotonic())
 
     def has_open(self, paths: Container[str]) -> bool:
         """Whether any process has one of these files open now."""
         return any(name in paths for files in self._of_each(_open_files) for name in files.values())
+
+    def _report(self, cpu_s: float, memory_bytes: int, threads: int) -> None:
+        unmapped = max(0, self._memory_file_bytes - self._mapped_bytes)
+        cached = (self._caches.size_bytes, self._caches.excess_bytes) if self._caches else (0, 0)
+        self._file.write(Usage(cpu_s, memory_bytes + unmapped, threads, self._stored_bytes, *cached))
 
     def _memory_bytes(self) -> int:
         """Pages that forked workers share count once."""
@@ -168,20 +164,6 @@ class Meter:
 
 def _has_data(path: str, found: os.stat_result) -> bool:
     return stat.S_ISREG(found.st_mode) and found.st_size > 0 and not path.startswith("/run/") and is_data(path)
-
-
-def _ticks_and_threads(process: str) -> tuple[int, int]:
-    """The ticks include those of the children that have ended."""
-    with open(f"{process}/stat", "rb", buffering=0) as file:
-        fields = file.read(4096).rpartition(b")")[2].split()
-    return sum(map(int, fields[11:15])), int(fields[17])
-
-
-def _written_bytes(process: str) -> int:
-    """With those of the children that have ended. `wchar` lacks writes to mapped files, and
-    `write_bytes` those to some file systems."""
-    with open(f"{process}/io", "rb") as file:
-        return max(int(row.split()[1]) for row in file if row.startswith((b"wchar", b"write_bytes")))
 
 
 def _open_segments(process: Path) -> BinaryIO | None:

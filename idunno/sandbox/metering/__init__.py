@@ -1,0 +1,1 @@
+"""The measurement of a container, in its supervisor."""

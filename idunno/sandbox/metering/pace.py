@@ -1,0 +1,132 @@
+# When a container's memory and files are measured, which costs much more than reading counters.
+#
+# Rule 1: a container that computes, or whose counters show growth, is measured at the full pace.
+# Rule 2: the timers of an idle server are no work. What they change is measured now and then.
+# Rule 3: counters are compared with those at the last measurement, so slow growth adds up.
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+INTERVAL_S: Final = 0.2
+"""Between two readings of the counters."""
+BUSY_TICKS: Final = 3
+BUSY_READINGS: Final = 5
+"""A container computes if it has used so many hundredths of a second over so many readings."""
+MEMORY_STEP_BYTES: Final = 1024**2
+STORAGE_STEP_BYTES: Final = 4 * 1024**2
+"""A change of this size ends the rest."""
+REST_S: Final = 10.0
+"""Smaller changes are measured after this long."""
+SETTLING_S: Final = 6.0
+"""Memory is measured for this long after the last work: a fork or exit distorts one sample."""
+WRITES_INTERVAL_S: Final = 2.0
+FILES_INTERVAL_S: Final = 0.5
+FILES_PAUSE_MAX_S: Final = 3.0
+PAUSE_FACTOR: Final = 500
+REST_FACTOR: Final = 5_000
+"""A slow measurement is repeated after this multiple of its CPU time: at work, and at rest."""
+
+
+class Counters(NamedTuple):
+    """The sums over a container's processes that are cheap to read."""
+
+    processes: tuple[str, ...] = ()
+    ticks: int = 0  # with those of the children that have ended
+    threads: int = 0
+    resident_bytes: int = 0
+    faulted_bytes: int = 0  # a worker that writes to pages of its parent grows only by these
+
+
+class Storage(NamedTuple):
+    """The bytes in use on the whole machine. Files can grow almost without CPU time."""
+
+    disk: int = 0
+    memory_files: int = 0
+
+
+class Work:
+    """The CPU time of a container."""
+
+    def __init__(self) -> None:
+        self.ticks = self._last_ticks = 0
+        self._recent = deque[int](maxlen=BUSY_READINGS)
+
+    def add(self, ticks: int) -> None:
+        """`ticks`: as in Counters."""
+        used = max(0, ticks - self._last_ticks)  # a process may take its time along
+        self._last_ticks = ticks
+        self.ticks += used
+        self._recent.append(used)
+
+    @property
+    def is_busy(self) -> bool:
+        return sum(self._recent) >= BUSY_TICKS
+
+
+class MemoryPace:
+    """The times at which memory is measured."""
+
+    def __init__(self) -> None:
+        self._then = Counters()
+        self._settled_s = self._rested_s = 0.0
+
+    def begin_if_due(self, counters: Counters, work: Work, now_s: float) -> bool:
+        """Returns whether to measure now."""
+        if work.is_busy or self._has_moved(counters):
+            self._settled_s = now_s + SETTLING_S
+        is_due = now_s < self._settled_s or (now_s >= self._rested_s and counters != self._then)
+        if is_due:
+            self._then, self._rested_s = counters, now_s + REST_S
+        return is_due
+
+    def _has_moved(self, counters: Counters) -> bool:
+        resized = abs(counters.resident_bytes - self._then.resident_bytes)
+        faulted = counters.faulted_bytes - self._then.faulted_bytes
+        return counters.processes != self._then.processes or max(resized, faulted) >= MEMORY_STEP_BYTES
+
+
+class FilesPace:
+    """The times at which files are measured. `written_bytes` returns what the container has written
+    to any descriptor. Another thread may call `end`."""
+
+    def __init__(self, storage: Callable[[], Storage], written_bytes: Callable[[], int]) -> None:
+        self._storage, self._written_bytes = storage, written_bytes
+        self._storage_then, self._written_then, self._ticks_then = Storage(), 0, 0
+        self._is_measuring, self._is_stale = False, True
+        self._ended_s = self._cost_s = self._writes_due_s = 0.0
+
+    def begin_if_due(self, work: Work, now_s: float) -> bool:
+        """Returns whether to measure now. If so, call `end` afterwards."""
+        self._is_stale = self._is_stale or work.is_busy
+        if self._is_measuring or now_s < self._ended_s + self._pause_s(work):
+            return False
+        if not (self._is_stale or self._has_rested(now_s) or self._has_storage_moved() or self._has_written(now_s)):
+            return False
+        self._storage_then, self._written_then, self._ticks_then = self._storage(), self._written_bytes(), work.ticks
+        self._is_measuring, self._is_stale = True, False
+        return True
+
+    def end(self, cost_s: float, now_s: float) -> None:
+        """`cost_s`: the CPU time of the measurement."""
+        self._cost_s, self._ended_s, self._writes_due_s = cost_s, now_s, now_s + WRITES_INTERVAL_S
+        self._is_measuring = False
+
+    def _pause_s(self, work: Work) -> float:
+        """It has a maximum only if the container has run."""
+        pause_s = max(FILES_INTERVAL_S, self._cost_s * PAUSE_FACTOR)
+        return pause_s if work.ticks == self._ticks_then else min(FILES_PAUSE_MAX_S, pause_s)
+
+    def _has_rested(self, now_s: float) -> bool:
+        return now_s >= self._ended_s + max(REST_S, self._cost_s * REST_FACTOR)
+
+    def _has_storage_moved(self) -> bool:
+        now, then = self._storage(), self._storage_then
+        return max(abs(now.disk - then.disk), abs(now.memory_files - then.memory_files)) >= STORAGE_STEP_BYTES
+
+    def _has_written(self, now_s: float) -> bool:
+        if now_s < self._writes_due_s:
+            return False
+        self._writes_due_s = now_s + WRITES_INTERVAL_S
+        return self._written_bytes() != self._written_then
