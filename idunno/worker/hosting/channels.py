@@ -175,9 +175,17 @@ class ProcessChannels:
         if self.listener is not None:
             self.listener.channel_opened(channel)
 
-    async def withdraw(self, channel: ProcessChannel) -> None:
+    async def withdraw(self, channel: ProcessChannel, *, is_patient: bool = False) -> None:
         if channel.number in self._open and self.listener is not None:
-            await self.listener.channel_closes(channel)
+            if is_patient:
+                await self.listener.channel_closes(channel, is_patient=True)
+            else:
+                await self.listener.channel_closes(channel)
+
+    async def withdraw_if_idle(self, channel: ProcessChannel) -> bool:
+        if channel.number in self._open and self.listener is not None:
+            return await self.listener.close_if_idle(channel)
+        return True
 
     def ended(self, channel: ProcessChannel) -> None:
         for notify in self.on_exit:

@@ -85,6 +85,17 @@ class SimRunner:
     memory_bytes = 0
     cores_used = 0.0
     last_request_s = 0.0
+    cpu_s = 0.0
+    pid = 0
+    has_long_work = False
+    is_stopping = False
+    exit_reason = "signal 9 (killed)"
+
+    def note(self, line: str) -> None:
+        pass
+
+    async def unsaved_files(self) -> list[str]:
+        return []
 
     async def cpu_times(self):
         return {}
@@ -184,7 +195,14 @@ class SimRunner:
         return TaskResult(len(lines), 0, len(out), timing.record())
 
     async def close(self) -> None:
+        self.is_stopping = True
         self.die()
+
+    async def close_when_done(self) -> None:
+        await self.close()
+
+    async def withdraw_if_idle(self, since_s: float) -> bool:
+        return True
 
     def die(self) -> None:
         self._alive = False
@@ -246,9 +264,22 @@ class ServingRunner(SimRunner):
         return loaded
 
     async def close(self) -> None:
+        self.is_stopping = True
         await self._channels.withdraw(self._channel)
         await asyncio.sleep(END_S)
         self.die()
+
+    async def close_when_done(self) -> None:
+        await self._channels.withdraw(self._channel, is_patient=True)
+        await self.close()
+
+    async def withdraw_if_idle(self, since_s: float) -> bool:
+        if self.last_request_s > since_s or not await self._channels.withdraw_if_idle(self._channel):
+            return False
+        if self.alive and self.last_request_s > since_s:
+            self._channels.opened(self._channel, None)
+            return False
+        return True
 
     def die(self) -> None:
         if self.alive:

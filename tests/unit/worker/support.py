@@ -126,7 +126,12 @@ class FakeRunner:
         self.last_request_s, self.cores_used, self.task_threads = 0.0, world.cores_used, 0
         self.on_exit: Callable[[bool], None] = lambda had_requests: None
         self.ending: asyncio.Future[TaskResult] | None = None
-        self.has_long_work = False
+        self.has_long_work, self.is_stopping = False, False
+        self.pid, self.cpu_s, self.exit_reason = 1000 + world.spawned, 0.0, "signal 9 (killed)"
+        self.unsaved: list[str] = []
+
+    async def unsaved_files(self) -> list[str]:
+        return self.unsaved
 
     async def cpu_times(self):
         return {id(self): CpuTimes(asyncio.get_running_loop().time() * self.cores_used, 0.0)}
@@ -200,9 +205,17 @@ class FakeRunner:
             self.world.running.remove((first, last))
 
     async def close(self) -> None:
-        self.alive = False
+        self.alive, self.is_stopping = False, True
         self.world.closed += not self.is_closed
         self.is_closed = True
+
+    async def close_when_done(self) -> None:
+        while self.alive and self.has_long_work:  # noqa: ASYNC110 - a test sets it
+            await asyncio.sleep(0.01)
+        await self.close()
+
+    async def withdraw_if_idle(self, since_s: float) -> bool:
+        return not self.has_long_work and self.last_request_s <= since_s
 
 
 class Processes:
