@@ -28,6 +28,8 @@ from idunno.gateway.channels.node_link import NodeLink
 from idunno.gateway.control.messages import (
     Address,
     ChannelCloses,
+    ClosedIfIdle,
+    CloseIfIdle,
     ControlResponse,
     Drain,
     Drained,
@@ -165,7 +167,9 @@ class Process:
             case Routes():
                 self._change_routes(message)
             case ChannelCloses():
-                self.dispatcher.drain_channel(message.number)
+                self.dispatcher.drain_channel(message.number, is_patient=message.is_patient)
+            case CloseIfIdle():
+                self._link.respond(ClosedIfIdle(message.id, self.dispatcher.close_if_idle(message.number)))
             case Readiness():
                 self._domain.set_readiness(message)
                 for server in self._servers:

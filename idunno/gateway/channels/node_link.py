@@ -21,6 +21,7 @@ from idunno.gateway.control.messages import (
     AppLinkOpened,
     ChannelFree,
     ChannelOpened,
+    ClosedIfIdle,
     Connect,
     ControlResponse,
     Demands,
@@ -122,7 +123,9 @@ class NodeLink:
         self._send_message(GetInvitation(node))
 
     def respond(
-        self, response: ControlResponse | RpcResponse | Kept | FailedRequests | Drained, data: Sequence[Bytes] = ()
+        self,
+        response: ControlResponse | RpcResponse | Kept | FailedRequests | Drained | ClosedIfIdle,
+        data: Sequence[Bytes] = (),
     ) -> None:
         self._outbox.put(response, data)
 

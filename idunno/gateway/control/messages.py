@@ -197,6 +197,15 @@ class ChannelCloses(msgspec.Struct, frozen=True, tag="closes"):
     """Stop using the channel, and send ChannelFree when nothing is in flight on it."""
 
     number: int
+    is_patient: bool = False
+    """Its WebSockets stay open, unless the message comes again without this."""
+
+
+class CloseIfIdle(msgspec.Struct, frozen=True, tag="close-if-idle"):
+    """Close the channel unless it has work, and send ClosedIfIdle."""
+
+    id: int
+    number: int
 
 
 class Readiness(msgspec.Struct, frozen=True, tag="readiness"):
@@ -276,6 +285,11 @@ class ChannelFree(msgspec.Struct, frozen=True, tag="free"):
     number: int
     later: bool = False
     """Not yet: its process has open requests or streams. Another ChannelFree follows."""
+
+
+class ClosedIfIdle(msgspec.Struct, frozen=True, tag="closed-if-idle"):
+    id: int
+    is_closed: bool
 
 
 class Drained(msgspec.Struct, frozen=True, tag="drained"):
@@ -406,6 +420,7 @@ FromNode: TypeAlias = (
     | ChannelOpened
     | AppLinkOpened
     | ChannelCloses
+    | CloseIfIdle
     | Readiness
     | Drain
     | GetStats
@@ -419,6 +434,7 @@ FromNode: TypeAlias = (
 )
 FromGateway: TypeAlias = (
     ChannelFree
+    | ClosedIfIdle
     | Connect
     | Drained
     | KeyUsed

@@ -192,20 +192,31 @@ class Dispatcher:
         for channel in self._local_channels():
             channel.web.tunnels.drain()
 
-    def drain_channel(self, number: int) -> None:
+    def drain_channel(self, number: int, *, is_patient: bool = False) -> None:
         """Send nothing more on this channel, and notify the node once it has drained."""
-        channel = next((pool.channels[number] for pool in self._pools.values() if number in pool.channels), None)
-        if channel is not None:
+        if (channel := self._serving_channel(number)) is not None:
             self._remove_from_pool(channel)
             self._draining[number] = channel
-            if channel.has_streams or channel.in_flight:
-                channel.web.tunnels.drain()
-                self._link.report_open_requests(number)
-                self._sweep_soon()
-            if not channel.in_flight:
-                self.on_idle(channel)
-        elif number not in self._draining:
+        elif (channel := self._draining.get(number)) is None:
             self._link.report_drained(number)
+            return
+        if channel.has_streams or channel.in_flight:
+            if not is_patient:
+                channel.web.tunnels.drain()
+            self._link.report_open_requests(number)
+            self._sweep_soon()
+        if not channel.in_flight:
+            self.on_idle(channel)
+
+    def close_if_idle(self, number: int) -> bool:
+        """Close the channel unless it has work. Returns whether it is closed."""
+        if (channel := self._serving_channel(number)) is None:
+            return number not in self._draining
+        has_work = channel.in_flight or channel.steps or channel.has_streams or channel.web.tunnels.receivers
+        if has_work or self._pool(channel.key).queue.requests():
+            return False
+        self._drop_channel(channel)
+        return True
 
     @property
     def is_busy(self) -> bool:
@@ -364,6 +375,9 @@ class Dispatcher:
     def _local_channels(self) -> list[LocalChannel]:
         serving = [channel for pool in self._pools.values() for channel in pool.channels.values()]
         return [*self._draining.values(), *serving]
+
+    def _serving_channel(self, number: int) -> LocalChannel | None:
+        return next((pool.channels[number] for pool in self._pools.values() if number in pool.channels), None)
 
     def _tunnels_of(self, process: int) -> Tunnels | None:
         return next((channel.web.tunnels for channel in self._local_channels() if channel.number == process), None)

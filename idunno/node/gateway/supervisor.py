@@ -36,9 +36,9 @@ from idunno.coordinator.state_machine.schema.effects import (
     RosterChanged,
 )
 from idunno.gateway.control.messages import (
-    ChannelCloses,
     ChannelFree,
     ChannelOpened,
+    ClosedIfIdle,
     Connect,
     ControlResponse,
     Demands,
@@ -73,8 +73,9 @@ from idunno.ipc.start_slots import WaitForIdle, no_wait
 from idunno.node.domain.feed import DomainFeed
 from idunno.node.gateway.app_addresses import assigned_hosts, domain_names
 from idunno.node.gateway.app_links import AppLinkUpdates
-from idunno.node.gateway.core_pins import CorePins
-from idunno.node.gateway.core_waits import CoreWaits
+from idunno.node.gateway.channels.core_pins import CorePins
+from idunno.node.gateway.channels.core_waits import CoreWaits
+from idunno.node.gateway.channels.drains import ChannelDrains
 from idunno.node.gateway.predictions import CHECK_S, SILENT_S, GatewayRpcs
 from idunno.node.gateway.routes import GatewayRoutes
 from idunno.node.gateway.stats import GatewayStats
@@ -93,12 +94,6 @@ STABLE_S: Final = 60.0
 """A gateway that ran this long resets the backoff."""
 RESEND_S: Final = 0.02
 """The pause before sending again to a gateway that had no room."""
-DRAIN_S: Final = 1.5
-"""The time that the gateway has to say whether a draining channel is in use."""
-STREAM_DRAIN_S: Final = 60.0
-"""For open requests and streams. A node that stops ends its gateway first, and so does not wait."""
-CALL_DRAIN_S: Final = 600.0
-"""The same for requests of the OpenAI API: the timeout of its clients."""
 START_S: Final = 5.0
 """How long an RPC waits for a gateway that is restarting. Then the client tries another node."""
 READS_MAX: Final = 16
@@ -152,9 +147,8 @@ class GatewaySupervisor:
         self._clashes: list[tuple[str, str]] | None = None  # as last computed; None: roles may have changed
         self._routes_due = False  # send Routes even if no model has changed
         self._unsent_channels: dict[int, ProcessChannel] = {}
-        self._draining: set[int] = set()  # channel numbers, until their processes have ended
+        self._drains = ChannelDrains(self._outbox.put, self._send)
         self._sync_timer: asyncio.TimerHandle | None = None
-        self._drain_waits: dict[int, tuple[asyncio.Event, asyncio.Timeout, float]] = {}
         # The batches sent to the gateway, by id.
         self._pending_batches: dict[int, asyncio.Future[tuple[Predicted, bytes]]] = {}
         self._last_batch_id, self._last_message_s = 0, 0.0
@@ -270,8 +264,9 @@ class GatewaySupervisor:
 
     def has_process(self, model: str, version: int, *, or_draining: bool = False) -> bool:
         """Whether a process of this node takes requests. A draining one finishes its streams."""
-        channels = (one for one in self._channels if or_draining or one.number not in self._draining)
-        return self._packets is not None and any((one.model, one.version) == (model, version) for one in channels)
+        channels = (one for one in self._channels if (one.model, one.version) == (model, version))
+        is_withdrawn = self._drains.is_withdrawn
+        return self._packets is not None and any(or_draining or not is_withdrawn(one.number) for one in channels)
 
     def route(self, model: str) -> ModelRoute | None:
         return self._gateway_routes.of(model)
@@ -339,8 +334,8 @@ class GatewaySupervisor:
 
     def channel_opened(self, channel: ProcessChannel) -> None:
         self._start_ahead()
-        if channel.number not in self._draining:
-            self._unsent_channels[channel.number] = channel
+        self._drains.reopen(channel.number)
+        self._send_channel(channel)
         self.route_changed(channel.model)
 
     def links_changed(self) -> None:
@@ -348,27 +343,28 @@ class GatewaySupervisor:
         self._routes_due = True
         self._sync_soon()
 
-    async def channel_closes(self, channel: ProcessChannel) -> None:
+    async def channel_closes(self, channel: ProcessChannel, *, is_patient: bool = False) -> None:
         if self.is_stopping:
             await self._app_links.callers_ended(channel.model)
         self._unsent_channels.pop(channel.number, None)
-        self._draining.add(channel.number)
-        drained, timeout = asyncio.Event(), asyncio.timeout(DRAIN_S)
-        has_calls = channel.signature is not None and channel.signature.endpoints
-        self._drain_waits[channel.number] = drained, timeout, CALL_DRAIN_S if has_calls else STREAM_DRAIN_S
+        await self._drains.drain(channel, is_patient=is_patient)
+
+    async def close_if_idle(self, channel: ProcessChannel) -> bool:
+        self._unsent_channels.pop(channel.number, None)
         try:
-            if self._packets is not None:
-                self._outbox.put(ChannelCloses(channel.number))
-                async with timeout:
-                    await drained.wait()
-        except TimeoutError:
-            log.info("model stops with a request in flight", extra={"model": channel.model})
+            return await self._drains.close_if_idle(channel.number)
         finally:
-            del self._drain_waits[channel.number]
+            if channel in self._channels:  # else its process has ended meanwhile
+                self._send_channel(channel)
 
     def channel_closed(self, channel: ProcessChannel) -> None:
         self._unsent_channels.pop(channel.number, None)
-        self._draining.discard(channel.number)
+        self._drains.forget(channel.number)
+
+    def _send_channel(self, channel: ProcessChannel) -> None:
+        if not self._drains.is_withdrawn(channel.number):
+            self._unsent_channels[channel.number] = channel
+            self._sync_soon()
 
     # -- the process -------------------------------------------------------------------------------
 
@@ -414,7 +410,7 @@ class GatewaySupervisor:
             packets.close()
             return f"it cannot be started: {reason(error)}"
         try:
-            self._packets = packets
+            self._packets, self._drains.has_gateway = packets, True
             loop.add_reader(packets.fileno(), self._on_readable)
             self._keys_due = self._user_calls is not None
             listen = msgspec.structs.replace(self._listen, routes_follow=self._is_caught_up)
@@ -422,7 +418,8 @@ class GatewaySupervisor:
                 return "its sockets could not be handed over"
             if self._readiness != Readiness():
                 self._outbox.put(self._readiness)
-            self._unsent_channels = {one.number: one for one in self._channels if one.number not in self._draining}
+            for channel in self._channels:
+                self._send_channel(channel)
             self._unsent_models = dict.fromkeys(record.model for record in self._machine.registry.models())
             self._unsent_applications = dict.fromkeys(record.name for record in self._machine.applications.each())
             self._routes_due, self._clashes = True, None
@@ -430,7 +427,7 @@ class GatewaySupervisor:
             self._has_started.set()
             return await process.ended()
         finally:
-            self._packets = None
+            self._packets, self._drains.has_gateway = None, False
             loop.remove_reader(packets.fileno())
             packets.close()
             await process.kill()
@@ -442,8 +439,7 @@ class GatewaySupervisor:
         self.rpcs.on_gateway_exit()
         self.domain.on_gateway_exit()
         self._app_links.on_gateway_exit()
-        for drained, _, _ in self._drain_waits.values():
-            drained.set()
+        self._drains.on_gateway_exit()
         waiting, self._pending_batches = self._pending_batches, {}
         for future in waiting.values():
             if not future.done():
@@ -542,12 +538,10 @@ class GatewaySupervisor:
 
     def _handle_packet(self, packet: Packet) -> None:
         match from_gateway(packet.head):
-            case ChannelFree(number=number, later=later) if number in self._drain_waits:
-                drained, timeout, streams_s = self._drain_waits[number]
-                if not later:
-                    drained.set()
-                elif not timeout.expired():
-                    timeout.reschedule(asyncio.get_running_loop().time() + streams_s)
+            case ChannelFree() as free:
+                self._drains.on_free(free)
+            case ClosedIfIdle() as answer:
+                self._drains.on_answer(answer)
             case Drained():
                 self._drained.set()
             case LogLine() as line:

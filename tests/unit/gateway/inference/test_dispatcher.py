@@ -368,6 +368,19 @@ async def test_a_channel_that_closes_answers_what_is_in_flight_and_gets_nothing_
         assert from_gateway((await w.next_packet()).head) == ChannelFree(new.number)
 
 
+async def test_only_a_channel_without_queued_or_running_requests_is_closed_as_idle() -> None:
+    async with world() as w:
+        process, request = Process(w), w.submit()
+        assert not w.dispatcher.close_if_idle(process.number)
+        message, _ = await process.next_batch()
+        assert not w.dispatcher.close_if_idle(process.number)
+        process.packets.send(encode(BatchResponse(message.id, [1], 0.001)), [b"1\n"])
+        await request.ended()
+        assert w.dispatcher.close_if_idle(process.number)
+        w.submit()
+        assert (await w.asked())[0].model == "m"
+
+
 @pytest.mark.virtual_time
 @pytest.mark.parametrize("is_replaced", [False, True])
 async def test_a_stream_whose_gateway_is_gone_holds_a_process_only_until_it_expires(is_replaced) -> None:

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from idunno.node.gateway.core_pins import RELEASE_S, CorePins, set_affinity
+from idunno.node.gateway.channels.core_pins import RELEASE_S, CorePins, set_affinity
 from idunno.scheduler.core.common.messages import Demand
 
 CORES = {2, 5}

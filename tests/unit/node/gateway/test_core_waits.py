@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from idunno.node.gateway.core_waits import CoreWaits, ThreadTimes, read_thread_times
+from idunno.node.gateway.channels.core_waits import CoreWaits, ThreadTimes, read_thread_times
 from idunno.scheduler.core.common.messages import Demand
 
 QUEUED = Demand("app", 1, waited_us=1_000_000, calls_us=300_000)

@@ -19,6 +19,8 @@ from idunno.gateway.control.messages import (
     ChannelCloses,
     ChannelFree,
     ChannelOpened,
+    ClosedIfIdle,
+    CloseIfIdle,
     FromNode,
     Listen,
     Predict,
@@ -30,6 +32,7 @@ from idunno.gateway.control.messages import (
 )
 from idunno.ipc.packets import Packet, Packets, close_all
 from idunno.node.gateway import sockets, supervisor
+from idunno.node.gateway.channels import drains
 from idunno.node.gateway.supervisor import GatewaySupervisor
 from idunno.node.gateway.user_calls import UserCalls
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
@@ -291,6 +294,55 @@ async def test_a_withdrawn_process_gets_only_the_steps_of_its_streams(monkeypatc
         assert not w.process.has_process("m", 1)
         w.load()
         assert w.process.has_process("m", 1)
+
+
+async def test_a_patient_drain_has_no_limit_until_an_ordinary_one_follows(monkeypatch) -> None:
+    monkeypatch.setattr(drains, "DRAIN_S", 0.0)
+    monkeypatch.setattr(drains, "STREAM_DRAIN_S", 0.0)
+    async with world(monkeypatch) as w:
+        channel = w.load()
+        await next_kind(w, ChannelOpened)
+        patient = asyncio.create_task(w.process.channel_closes(channel, is_patient=True))
+        assert await next_kind(w, ChannelCloses) == ChannelCloses(channel.number, is_patient=True)
+        w.gateways.say(ChannelFree(channel.number, later=True))
+        w.gateways.say(Predict(1, "m", 1, b""))
+        await until(lambda: bool(w.asked))  # so it has read both
+        assert not patient.done()
+        patient.cancel()
+        await w.process.channel_closes(channel)
+        assert await next_kind(w, ChannelCloses) == ChannelCloses(channel.number)
+
+
+async def test_a_channel_that_was_closed_while_idle_serves_once_it_is_opened_again(monkeypatch) -> None:
+    async with world(monkeypatch) as w:
+        channel = w.load()
+        await next_kind(w, ChannelOpened)
+        for is_idle in (False, True):
+            closing = asyncio.create_task(w.process.close_if_idle(channel))
+            w.gateways.say(ClosedIfIdle((await next_kind(w, CloseIfIdle)).id, is_idle))
+            assert await closing == is_idle
+            assert w.process.has_process("m", 1) != is_idle
+        await w.gateways.crash()
+        other = w.load()
+        assert (await next_kind(w, ChannelOpened)).number == other.number
+        w.channels.opened(channel, None)
+        assert (await next_kind(w, ChannelOpened)).number == channel.number
+
+
+async def test_a_channel_serves_on_if_the_gateway_does_not_say_that_it_is_idle(monkeypatch) -> None:
+    monkeypatch.setattr(drains, "DRAIN_S", 0.0)
+    async with world(monkeypatch) as w:
+        channel = w.load()
+        await next_kind(w, ChannelOpened)
+        assert not await w.process.close_if_idle(channel)
+        w.gateways.say(ClosedIfIdle((await next_kind(w, CloseIfIdle)).id, is_closed=True))  # too late
+        assert (await next_kind(w, ChannelOpened)).number == channel.number
+        assert w.process.has_process("m", 1)
+
+
+async def test_without_a_gateway_every_channel_is_idle() -> None:
+    w = World()
+    assert await w.process.close_if_idle(w.load())
 
 
 def test_a_port_that_the_user_chose_must_be_free_and_the_default_is_the_next_one() -> None:

@@ -323,6 +323,19 @@ def passed_on(monkeypatch):
 
 
 @every_way
+def test_a_socket_outlasts_an_idle_check_and_a_patient_drain(site):
+    dispatcher, tunnels_of = site.there.dispatcher, site.there.dispatcher._tunnels_of
+    with WebSocket(site.port, "/web/m/backlog") as client:
+        assert client.file.read(1) == server.BACKLOG[:1]
+        site.call(dispatcher.close_if_idle, 7)
+        site.call(lambda: dispatcher.drain_channel(7, is_patient=True))
+        assert tunnels_of(7).receivers
+        assert tunnels_of(7)._drain is None
+        site.call(dispatcher.drain_channel, 7)
+        until(lambda: not dispatcher.is_busy, "the drain")
+
+
+@every_way
 @pytest.mark.parametrize("is_secure", [False, True])
 def test_a_slow_client_that_still_sends_gets_all_and_the_close_frame(site, passed_on, is_secure):
     listener, tls = socket.create_server(("127.0.0.1", 0)), ssl._create_unverified_context() if is_secure else None

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from idunno.models.hosted.web import WEB
-from idunno.node.gateway.core_waits import REPORT_US
+from idunno.node.gateway.channels.core_waits import REPORT_US
 from idunno.scheduler.core.common.messages import Demand
 from idunno.worker.hosting.channels import ProcessChannel
 
