@@ -190,6 +190,10 @@ def _set_loaded(command: c.SetLoaded, machine: MachineState) -> Iterator[RecordC
     yield _change(machine, "model.load" if command.loaded else "model.unload", command.model)
 
 
+def _set_stopped(command: c.SetStopped, machine: MachineState) -> Iterator[RecordChange]:
+    yield _change(machine, "model.stop" if command.stopped else "model.start", command.model)
+
+
 def _stage(stage: StageRecord) -> str:
     models = [f"{variant.model}@{variant.version}".removesuffix("@0") for variant in stage.variants]
     return models[0] if len(models) == 1 else f"{stage.mode} {_listed(*models)}"
@@ -275,6 +279,7 @@ RULES: Final[dict[type[Any], Rule]] = {
     c.ReportWorker: _report,
     c.JudgeRollout: _judge,
     c.SetLoaded: _set_loaded,
+    c.SetStopped: _set_stopped,
     c.SetBatchSize: _plain("model.configure", "{c.model}", "batch size {c.batch_size}"),
     c.Configure: _plain(
         "model.configure",

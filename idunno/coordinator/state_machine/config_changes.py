@@ -26,6 +26,7 @@ from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.secrets import SecretRecord, holder_of, name_holder
 from idunno.coordinator.state_machine.volume_changes import check_first_path, confine_to_holder
 from idunno.models.hosted.config import ModelConfig, changed, normal_host, version_needed
+from idunno.models.hosted.replication import flag_against_sleep
 from idunno.wire.calls import Actor, Role
 
 CLAIMS_MAX: Final = 1_000
@@ -61,6 +62,8 @@ def _change(machine: MachineState, command: SetConfig, actor: Actor) -> Done:
     _check_secrets_fit(machine, command, config)
     if config.volumes and not old.config.volumes:
         check_first_path(machine, model)
+    if config.sleep_after and not old.config.sleep_after:
+        _check_versions_may_sleep(machine, model)
 
     claimed_by = owner if machine.registry.find(model) is None else ""
     if claimed_by and not config and not is_shared_with_ci(machine, model):
@@ -86,6 +89,7 @@ def configure_versions(machine: MachineState, model: str) -> None:
     for record in machine.registry.versions(model):
         overruled_by = record.configured.overruled_by if config.for_code else ""
         has_varied = bool(config.for_code or config.volumes) or record.configured.has_varied
+        may_sleep = not flag_against_sleep(record.needs.gpus, record.workers_min)
         configured = Configured(
             bool(config),
             config.network,
@@ -94,6 +98,8 @@ def configure_versions(machine: MachineState, model: str) -> None:
             has_varied,
             bool(config.volumes),
             allows_images=config.allow_images,
+            sleep_after=config.sleep_after if may_sleep else 0,
+            is_stopped=record.configured.is_stopped,
         )
         if configured == NOT_CONFIGURED:
             configured = NOT_CONFIGURED  # a snapshot omits only the default itself
@@ -137,6 +143,16 @@ def _check_running(machine: MachineState, old: ConfigRecord, config: ModelConfig
             )
         if config.has_access and not old.config.has_access and (why := trust.why_no_access(record)):
             raise PermissionDenied(f"{version} cannot have links, secrets or ports, because {why}")
+
+
+def _check_versions_may_sleep(machine: MachineState, model: str) -> None:
+    """Raises Conflict."""
+    for record in machine.versions_in_use(model):
+        if flag := flag_against_sleep(record.needs.gpus, record.workers_min):
+            remedy = f"`idunno stop {model}` releases its cards" if record.needs.gpus else "deploy it without that"
+            raise Conflict(
+                f"{model} cannot sleep, because version {record.version} has `{flag}`, which keeps it loaded: {remedy}"
+            )
 
 
 def _check_ports(machine: MachineState, added: list[int], owner: str, actor: Actor) -> None:

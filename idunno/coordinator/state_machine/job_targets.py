@@ -63,6 +63,9 @@ def resolve(machine: MachineState, name: str, *, is_application: bool) -> tuple[
 
 
 def _serving(machine: MachineState, model: str) -> ModelRecord:
+    record = machine.registry.get(model)
+    if record.configured.is_stopped and record.state != "failed":
+        return record  # the job waits for its start
     record = machine.registry.serving(model)
     if record.configured.has_volume and len(machine.volume_versions(model)) > 1:
         raise NotReady(f"{model} has a volume, and its version is being replaced: submit the job after that deploy")

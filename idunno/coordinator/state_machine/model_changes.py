@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import Conflict, NotFound, PermissionDenied
-from idunno.base.ids import APPLICATION_PREFIX
+from idunno.base.ids import APPLICATION_PREFIX, NodeId
 from idunno.base.latency import check_timing
 from idunno.coordinator.state_machine import fitting, hand_over, reservations, trust
 from idunno.coordinator.state_machine.config_changes import close_links, configure_versions, open_links
@@ -20,6 +20,7 @@ from idunno.coordinator.state_machine.schema.applications import ApplicationReco
 from idunno.coordinator.state_machine.schema.names import model_directory, tracking_name
 from idunno.coordinator.state_machine.schema.records import (
     NEVER_SERVED,
+    NOT_CONFIGURED,
     ModelRecord,
     has_one_process,
     versions_of,
@@ -35,7 +36,7 @@ from idunno.coordinator.state_machine.volume_changes import (
     remove_volume,
 )
 from idunno.models.hosted.config import CONFIG_SINCE
-from idunno.models.hosted.replication import WorkerCounts
+from idunno.models.hosted.replication import WorkerCounts, check_may_sleep
 from idunno.models.hosted.volumes import check_one_process
 from idunno.wire.calls import Actor, Role
 
@@ -53,6 +54,7 @@ def _deploy(machine: MachineState, command: c.Deploy, caller: Caller) -> msgspec
     if machine.roster.machine_version >= CONFIG_SINCE and not is_retry:
         _check_settings_accepted(machine, command, caller.actor)
         check_next_version(machine, command)
+        check_sleep_allows(machine, command.model, command.needs.gpus, command.workers_min)
         command = _marked_if_indirect(machine, command, caller.actor.name)
         command = trust.marked_if_admins(machine, command, caller.actor)
     if command.reserve is not None and not is_retry:
@@ -97,6 +99,14 @@ def _deploy(machine: MachineState, command: c.Deploy, caller: Caller) -> msgspec
     return done
 
 
+def check_sleep_allows(
+    machine: MachineState, model: str, gpus: int, min_workers: int, version: str = "the new version"
+) -> None:
+    """Raises Conflict if the name sleeps, and such a version could not."""
+    if machine.configs.of(model).sleep_after:
+        check_may_sleep(model, version, gpus, min_workers)
+
+
 def _check_settings_accepted(machine: MachineState, command: c.Deploy, actor: Actor) -> None:
     """An admin may deploy any name, and might not notice a user's settings. Raises Conflict."""
     model, settings = command.model, machine.configs.record(command.model)
@@ -133,6 +143,7 @@ def _rollback(machine: MachineState, command: c.Rollback, caller: Caller) -> msg
     if not machine.registry.earlier_result(command.model, caller.request):
         check_no_jobs(machine, command.model)
         check_no_replacement(machine.volumes.find(command.model))
+        _check_target_may_sleep(machine, command)
     done = machine.registry.rollback(
         command, caller.request, machine.roster.name, machine.now_ms, partial(_needs, machine)
     )
@@ -141,6 +152,12 @@ def _rollback(machine: MachineState, command: c.Rollback, caller: Caller) -> msg
         _update_references(machine, command.model, old)
         confine_to_holder(machine, command.model)
     return done
+
+
+def _check_target_may_sleep(machine: MachineState, command: c.Rollback) -> None:
+    model, registry = command.model, machine.registry
+    if (target := registry.version(model, command.to or registry.rollback_target(model))) is not None:
+        check_sleep_allows(machine, model, target.needs.gpus, target.workers_min, f"version {target.version}")
 
 
 def check_undeploy(machine: MachineState, model: str) -> None:
@@ -314,10 +331,79 @@ def _set_reference(machine: MachineState, command: c.SetReference, caller: Calle
 def _configure(machine: MachineState, command: c.Configure, caller: Caller) -> Done:
     if machine.configs.of(command.model).volumes:
         check_one_process(command.model, WorkerCounts(command.workers_wanted, command.workers_min, command.workers_max))
+    check_sleep_allows(machine, command.model, 0, command.workers_min, "this change")
     effect = e.ModelChanged(command.model)
     return machine.once(
         command, command.model, caller, lambda: machine.emit_if(machine.registry.configure(command), effect)
     )
+
+
+# -- stop and start --------------------------------------------------------------------------------
+#
+# All versions of a stopped name are unloaded, and have no worker and no replica. Only a start or an
+# undeploy ends that, so meanwhile no version is added, and none takes over.
+
+
+def _set_stopped(machine: MachineState, command: c.SetStopped, caller: Caller) -> Done:
+    def set_stopped() -> Done:
+        if command.stopped:
+            done = _stop(machine, command.model, caller.actor.name)
+        else:
+            done = _start(machine, command.model, command.assign)
+        return machine.emit_if(done, e.ModelChanged(command.model))
+
+    return machine.once(command, command.model, caller, set_stopped)
+
+
+def _stop(machine: MachineState, model: str, user: str) -> Done:
+    if machine.registry.get(model).configured.is_stopped:
+        return Done(changed=False)
+    _check_no_deploy(machine, model)
+    check_no_replacement(machine.volumes.find(model))
+    for record in machine.registry.versions(model):
+        _reset(machine, record, stopped_by=user)
+    machine.registry.set_replicas(model, ())
+    return Done()
+
+
+def _check_no_deploy(machine: MachineState, model: str) -> None:
+    """Its outcome would be open until the start. Raises Conflict."""
+    serving, pending = machine.registry.get(model), machine.registry.pending(model)
+    if serving.before == NEVER_SERVED and serving.state != "failed":
+        raise Conflict(f"{model} is not stopped, because it is being set up: wait for that, or undeploy it")
+    if pending is not None and pending.state != "failed":
+        raise Conflict(
+            f"{model} is not stopped, because version {pending.version} is being set up: wait for that, "
+            f"or abandon it with `idunno rollback {model} --to {serving.version}`"
+        )
+
+
+def _start(machine: MachineState, model: str, nodes: tuple[NodeId, ...]) -> Done:
+    serving = machine.registry.get(model)
+    if not serving.configured.is_stopped:
+        return Done(changed=False)
+    for node in nodes:
+        machine.roster.node(node)
+    for record in machine.registry.versions(model):
+        _reset(machine, record, stopped_by="")
+    if machine.registry.get(model).state != "failed":
+        for node in nodes:
+            machine.registry.assign(model, serving.version, node, machine.roster.name, machine.now_ms)
+    confine_to_holder(machine, model)
+    return Done()
+
+
+def _reset(machine: MachineState, record: ModelRecord, *, stopped_by: str) -> None:
+    """Store the version without workers. `stopped_by`: "" for a start."""
+    configured = replace(record.configured, is_stopped=bool(stopped_by))
+    if configured == NOT_CONFIGURED:
+        configured = NOT_CONFIGURED  # a snapshot omits only the default itself
+    new = replace(record, configured=configured, unloaded_by=stopped_by, workers=())
+    is_unproven = record.before == NEVER_SERVED or record is machine.registry.pending(record.model)
+    if is_unproven and record.state == "failed":  # its deploy has reported that, so it must not serve later
+        machine.registry.update(new)
+    else:
+        machine.registry.put(replace(new, reason="", failures=(), failure_is_final=False), machine.roster.name)
 
 
 # -- applications ----------------------------------------------------------------------------------
@@ -392,6 +478,7 @@ HANDLERS: Final[Handlers] = {
     c.Undeploy: _undeploy,
     c.Rollback: _rollback,
     c.SetLoaded: _set_loaded,
+    c.SetStopped: _set_stopped,
     c.Assign: _assign,
     c.Unassign: _unassign,
     c.ReportWorker: _report_worker,

@@ -262,6 +262,7 @@ def _check_model(
     | c.Undeploy
     | c.Rollback
     | c.SetLoaded
+    | c.SetStopped
     | c.SetBatchSize
     | c.Promote
     | c.Configure
@@ -429,6 +430,7 @@ RULES: Final[dict[type[Any], tuple[Role, Check | None]]] = {
     c.Undeploy: (Role.USER, _check_model),
     c.Rollback: (Role.USER, _check_model),
     c.SetLoaded: (Role.USER, _check_model),
+    c.SetStopped: (Role.USER, _check_model),
     c.Assign: (Role.NODE, None),
     c.Unassign: (Role.NODE, None),
     c.Reserve: (Role.NODE, None),

@@ -69,6 +69,7 @@ def may_be_worker(machine: MachineState, model: str, version: int, node: NodeId)
 def check_reserve(machine: MachineState, command: Reserve) -> None:
     """Raises Conflict if the state has changed since the scheduler planned this."""
     model, registry = command.model, machine.registry
+    registry.check_not_stopped(model)
     if registry.replicas(model) != command.old:
         raise Conflict(f"the replicas of {model[:80]} have changed meanwhile: try again")
     others, before = reserved_by_all(registry.all_replicas(), but=model), reserved(command.old)

@@ -42,6 +42,7 @@ _LATER: Final = {
     "request_timeout": (10, "a request timeout"),
     "cache_dirs": (10, "a cache directory"),
     "cache_size": (10, "a cache size"),
+    "sleep_after": (11, "sleep-after"),
 }
 """The fields that later versions brought, and what messages call them."""
 MEMORY_MIN: Final = 10**7
@@ -51,6 +52,7 @@ WORKERS_MAX: Final = 10_000
 HOSTS_MAX: Final = 20
 TIMEOUT_MAX_S: Final = 3_600.0
 """For a load or a call, as in model.toml."""
+SLEEP_AFTER_MAX_S: Final = 30 * 86_400.0
 _HOST_LABEL: Final = re.compile(r"[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9])?")
 _HEALTH_PATH: Final = re.compile(r'/[!"$-~]{0,499}')
 
@@ -78,6 +80,7 @@ class ModelConfig(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     request_timeout: int = 0  # the seconds that one call may take
     cache_dirs: tuple[str, ...] = ()  # the folders of its containers that each worker keeps
     cache_size: int = 0  # their limit together on one worker, in bytes
+    sleep_after: int = 0  # the idle seconds after which its processes end, until the next request
 
     def __bool__(self) -> bool:
         return self != NO_CONFIG
@@ -131,6 +134,7 @@ TIMEOUTS_MAX_S: Final = {
     "stop_timeout": STOP_TIMEOUT_MAX_S,
     "load_timeout": TIMEOUT_MAX_S,
     "request_timeout": TIMEOUT_MAX_S,
+    "sleep_after": SLEEP_AFTER_MAX_S,
 }
 """The fields that count seconds, and their limits."""
 
@@ -224,8 +228,13 @@ def checked(config: ModelConfig, *, has_domain: bool = False) -> ModelConfig:
         raise InvalidArgument(f"{config.memory:,} bytes are no memory limit: write a size such as 2GB or 512MB")
     for field, most_s in TIMEOUTS_MAX_S.items():
         if not 0 <= (seconds := getattr(config, field)) <= most_s:
-            raise InvalidArgument(f"{seconds} is no {field.replace('_', ' ')}: give 1 to {most_s:g} seconds")
+            raise InvalidArgument(_bad_duration(field, seconds))
     _check_counts(config.counts)
+    if config.sleep_after and config.min_workers:
+        raise InvalidArgument(
+            "a deployment that sleeps cannot be kept loaded by `--min-workers`: "
+            "leave one out, or remove it with `--unset min-workers` or `--unset sleep-after`"
+        )
     check_volume(config.volumes, config.volume_size)
     check_caches(config.cache_dirs, config.cache_size, config.volumes)
     if config.volumes and config.counts.ask_for_several:
@@ -297,10 +306,13 @@ def timeout_seconds(field: str, timeout: int | str) -> int:
     """A timeout that is given in seconds, or with its unit. Raises InvalidArgument."""
     if not isinstance(timeout, str):
         return timeout
-    most_s = TIMEOUTS_MAX_S[field]
     with suppress(ValueError):
-        if 1 <= (seconds := parse_duration_s(timeout)) <= most_s:
+        if 1 <= (seconds := parse_duration_s(timeout)) <= TIMEOUTS_MAX_S[field]:
             return round(seconds)
-    raise InvalidArgument(
-        f"{timeout[:40]!r} is no {field.replace('_', ' ')}: give 1 to {most_s:g} seconds, as in 90s or 15m"
-    )
+    raise InvalidArgument(f"{_bad_duration(field, timeout[:40])}, as in 90s or 15m")
+
+
+def _bad_duration(field: str, given: int | str) -> str:
+    if field == "sleep_after":
+        return f"{given!r} is no time to sleep after: give 1 second to {SLEEP_AFTER_MAX_S / 86_400:g} days"
+    return f"{given!r} is no {field.replace('_', ' ')}: give 1 to {TIMEOUTS_MAX_S[field]:g} seconds"

@@ -1,4 +1,4 @@
-"""Whether a version may have several processes (decision 78).
+"""Whether a version may have several processes (decision 78), or none while it is idle.
 
 A version records its *replication*, which says what holds while its worker counts leave that open.
 So a later change of the counts takes effect without a deploy.
@@ -7,6 +7,8 @@ So a later change of the counts takes effect without a deploy.
 from __future__ import annotations
 
 from typing import Final, NamedTuple
+
+from idunno.base.errors import Conflict
 
 REPLICATION_SINCE: Final = 9
 
@@ -43,3 +45,19 @@ def is_one_process(replication: str, counts: WorkerCounts) -> bool:
     if replication == INHERITED:
         return counts.allow_only_one
     return replication == SINGLE and not counts.ask_for_several
+
+
+def flag_against_sleep(gpus: int, min_workers: int) -> str:
+    """The flag with which a version always has a process; "" if it may sleep."""
+    if gpus:
+        return "--gpus"
+    return "--min-workers" if min_workers else ""
+
+
+def check_may_sleep(model: str, version: str, gpus: int, min_workers: int) -> None:
+    """For a name with `--sleep-after`. `version` is its subject in the message. Raises Conflict."""
+    if flag := flag_against_sleep(gpus, min_workers):
+        raise Conflict(
+            f"{model} sleeps when it is idle, but {version} has `{flag}`, which keeps it loaded: "
+            f"do without that, or first run `idunno config {model} --unset sleep-after`"
+        )

@@ -115,6 +115,7 @@ class ModelInfo(msgspec.Struct, AsDataclass, frozen=True):
     replicas: list[ReplicaInfo] = []
     rolling: bool = False  # it serves, and replicas are still starting or being replaced
     causes_outage: bool = False  # it has stopped the only replica of the serving version
+    stopped: bool = False  # until `idunno start`; `state` is "undeployed" meanwhile
 
 
 def outage_in_words(seconds: float) -> str:
@@ -176,6 +177,14 @@ class LoadModel(msgspec.Struct, frozen=True):
 
     model: str
     loaded: bool
+    request: str
+
+
+class StopModel(msgspec.Struct, frozen=True):
+    """`stopped` True: all its processes end, and its jobs wait. False: it starts again."""
+
+    model: str
+    stopped: bool
     request: str
 
 
@@ -263,6 +272,8 @@ MODELS: Final = Method("model.ls", ListModels, Models, Role.READER)
 UNDEPLOY: Final = Method("model.undeploy", UndeployModel, Empty, Role.USER, known_by="request")
 ROLLBACK: Final = Method("model.rollback", RollbackModel, ModelInfo, Role.USER, known_by="request")
 LOAD: Final = Method("model.load", LoadModel, ModelInfo, Role.USER, known_by="request")
+SET_STOPPED: Final = Method("model.set-stopped", StopModel, ModelInfo, Role.USER, known_by="request")
+"""It responds when the change is stored, and does not wait for the processes."""
 VERSIONS: Final = Method("model.versions", ByModel, Versions, Role.READER)
 PREDICT: Final = Method("model.predict", PredictFile, Prediction, Role.USER, provisional=True)
 PREDICT_WITH_OPTIONS: Final = Method("model.predict-with-options", PredictFile, Prediction, Role.USER, provisional=True)

@@ -25,6 +25,7 @@ from idunno.base.times import iso_time
 from idunno.coordinator.ports import is_forwarded
 from idunno.coordinator.state_machine import fitting, trust
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.state_machine.model_changes import check_sleep_allows
 from idunno.coordinator.state_machine.schema.commands import (
     SINCE,
     Deploy,
@@ -32,6 +33,7 @@ from idunno.coordinator.state_machine.schema.commands import (
     Rollback,
     SetBatchSize,
     SetLoaded,
+    SetStopped,
     Undeploy,
 )
 from idunno.coordinator.state_machine.schema.records import UPSTREAM, ModelFile, ModelRecord, deployer_of
@@ -54,6 +56,7 @@ from idunno.scheduler.api.calls import (
     LOAD,
     MODELS,
     ROLLBACK,
+    SET_STOPPED,
     UNDEPLOY,
     VERSIONS,
     BatchSize,
@@ -67,6 +70,7 @@ from idunno.scheduler.api.calls import (
     ModelInfo,
     Models,
     RollbackModel,
+    StopModel,
     UndeployModel,
     Versions,
 )
@@ -99,6 +103,7 @@ LATER_FIELDS: Final = (
     "replicas",
     "causes_outage",
     "rolling",
+    "stopped",
 )
 """Of ModelInfo. Clients of earlier releases do not send them back."""
 RESERVE_ATTEMPTS: Final = 5
@@ -132,6 +137,7 @@ class ModelCalls(Handlers):
         registrar.register(UNDEPLOY, self.undeploy)
         registrar.register(ROLLBACK, self.rollback)
         self._register_at_leader(registrar, LOAD, self.load)
+        self._register_at_leader(registrar, SET_STOPPED, self.set_stopped)
         registrar.register(VERSIONS, self.versions)
         registrar.register(BATCH_SIZE, self.batch_size)
 
@@ -207,6 +213,8 @@ class ModelCalls(Handlers):
             is_indirect = trust.is_indirect(machine, command, actor.name)
             placed = msgspec.structs.replace(placed, by_admin=not is_indirect, is_indirect=is_indirect)
         if is_new := not machine.registry.earlier_result(request.model, request.request):
+            machine.registry.check_not_stopped(request.model)
+            check_sleep_allows(machine, request.model, needs.gpus, request.workers_min)
             await self._check_fit(request.model, f"{request.model} is not deployed", placed, timeout_s)
             if why := gpu_room.why_all_reserved(machine, placed):
                 raise Conflict(f"{request.model} is not deployed, because {why}")
@@ -248,6 +256,7 @@ class ModelCalls(Handlers):
         await self._cluster.read(left_s(call))
         model = check_label("model", call.request.model)
         needs = fitting.granted_needs(self._cluster.machine, model, call.request.needs, call.actor)
+        check_sleep_allows(self._cluster.machine, model, needs.gpus, 0)
         planned = fitting.planned(self._cluster.machine, model, needs, call.actor)
         await self._check_fit(model, f"{model} is not deployed", planned, left_s(call))
         return Empty()
@@ -291,6 +300,7 @@ class ModelCalls(Handlers):
             to = request.to or machine.registry.rollback_target(request.model)
             target = machine.registry.version(request.model, to) or serving
             if target is not serving and not machine.registry.earlier_result(request.model, request.request):
+                machine.registry.check_not_stopped(request.model)
                 refusal = f"{request.model} cannot go back to version {to}"
                 await self._check_fit(request.model, refusal, target, timeout_s)
             command = Rollback(request.model, request.to, self._first_workers(target, deployer_of(target)))
@@ -306,10 +316,23 @@ class ModelCalls(Handlers):
         machine.roster.require_version(SINCE[SetLoaded], "loading or unloading a model")
         assign: tuple[NodeId, ...] = ()
         if request.loaded:
+            machine.registry.check_not_stopped(request.model)
             await self._check_fit(request.model, f"{request.model} is not loaded", record, timeout_s)
             assign = self._first_workers(record, deployer_of(record))
         command = SetLoaded(request.model, request.loaded, assign)
         await self._cluster.propose(command, actor=actor, request=request.request, timeout_s=timeout_s)
+        return model_info(machine, machine.registry.get(request.model))
+
+    async def set_stopped(self, call: Call[StopModel], timeout_s: float) -> ModelInfo:
+        request, machine = call.request, self._cluster.machine
+        record = machine.registry.get(request.model)
+        machine.roster.require_version(SINCE[SetStopped], "stopping or starting a model")
+        assign: tuple[NodeId, ...] = ()
+        if record.configured.is_stopped and not request.stopped:
+            await self._check_fit(request.model, f"{request.model} stays stopped", record, timeout_s)
+            assign = self._first_workers(record, deployer_of(record))
+        command = SetStopped(request.model, request.stopped, assign)
+        await self._cluster.propose(command, actor=call.actor, request=request.request, timeout_s=timeout_s)
         return model_info(machine, machine.registry.get(request.model))
 
     async def versions(self, call: Call[ByModel]) -> Versions:

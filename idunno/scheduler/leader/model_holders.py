@@ -177,7 +177,7 @@ class ModelHolders:
         self, record: ModelRecord, present: set[NodeId], load: Mapping[NodeId, int]
     ) -> list[Assign | Unassign]:
         """What to change now about the workers that hold this version."""
-        if record.denied:
+        if record.denied or record.configured.is_stopped:
             return []
         if record.needs.gpus:
             return self.replicas.worker_changes(record, self._may_retry.pop((record.model, record.version), set()))

@@ -31,6 +31,7 @@ from idunno.coordinator.state_machine.schema.records import (
 )
 from idunno.coordinator.state_machine.state.leaps import time_after
 from idunno.coordinator.state_machine.state.ledger import FINISHED
+from idunno.coordinator.state_machine.state.registry_state import stopped_reason
 from idunno.coordinator.views import paused
 from idunno.jobs.datasets.spec import DatasetInfo, DatasetSpec
 from idunno.scheduler.api import replay as replays
@@ -96,6 +97,7 @@ def model_info(machine: ClusterStateMachine, record: ModelRecord) -> ModelInfo:
         replicas=gpu_room.replica_infos(machine, record),
         rolling=gpu_room.is_rolling(machine, record),
         causes_outage=gpu_room.causes_outage(machine, record),
+        stopped=record.configured.is_stopped,
     )
 
 
@@ -347,6 +349,8 @@ def _version_waits_for(machine: ClusterStateMachine, model: str, version: int, d
 
 def model_waits_for(machine: ClusterStateMachine, record: ModelRecord, dispatch: Dispatch | None) -> str:
     """Why this version of the model does not run now; "" when it does."""
+    if record.configured.is_stopped:
+        return f"model {record.model} does not run, because {stopped_reason(record)}"
     if why := _no_fit(machine, record):
         return f"model {record.model} cannot run, because {why}"
     workers = sorted(record.workers, key=lambda w: machine.roster.name(w.node))

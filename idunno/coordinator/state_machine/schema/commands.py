@@ -251,6 +251,15 @@ class SetLoaded(Record, frozen=True, tag="set-loaded"):
     assign: tuple[NodeId, ...] = ()
 
 
+class SetStopped(Record, frozen=True, tag="set-stopped"):
+    """Stop all versions of the model, or start them again: the serving one on the workers in
+    `assign`."""
+
+    model: str
+    stopped: bool
+    assign: tuple[NodeId, ...] = ()
+
+
 class Assign(Record, frozen=True, tag="assign"):
     model: str
     version: int
@@ -429,6 +438,7 @@ Command: TypeAlias = (
     | Undeploy
     | Rollback
     | SetLoaded
+    | SetStopped
     | Assign
     | Unassign
     | Reserve
@@ -514,6 +524,7 @@ SINCE: Final[dict[type[Any], int]] = {
     Reserve: 10,
     **volumes.SINCE,
     **domains.SINCE,
+    SetStopped: 11,
 }
 """The state machine version that brought a command, for commands that MACHINE_VERSION_LEAST lacks.
 A machine that knows only older versions stops at such a command. Until the cluster's version is
@@ -533,6 +544,7 @@ REPEATED_AS: Final[dict[type[Any], str]] = {
     RestoreTrash: "RestoreTrash",
     Undeploy: "Undeploy",
     SetLoaded: "SetLoaded",
+    SetStopped: "SetStopped",
     SetBatchSize: "SetBatchSize",
     Promote: "Promote",
     SetRule: "SetRule",

@@ -24,7 +24,7 @@ from idunno.models.hosted.replication import WorkerCounts, is_one_process
 
 STATE_MACHINE_VERSION_MIN: Final = 4
 """The oldest state machine version that this release reads."""
-STATE_MACHINE_VERSION: Final = 10
+STATE_MACHINE_VERSION: Final = 11
 """The newest state machine version that this release knows. Which log entries are allowed depends
 on the cluster's own version (roster.machine_version). `idunno upgrade` raises that when all nodes
 know the next one."""
@@ -265,6 +265,9 @@ class Configured(Record, frozen=True):
     has_varied: bool = False  # it has ever had variables, secrets, ports or a volume of its name
     has_volume: bool = False
     allows_images: bool = False  # from state machine version 10 on
+    # These are written from state machine version 11 on.
+    sleep_after: int = 0  # the idle seconds after which a worker unloads it; 0: it does not sleep
+    is_stopped: bool = False  # until `idunno start`; the version's `unloaded_by` says by whom
 
 
 NOT_CONFIGURED: Final = Configured()
@@ -293,7 +296,7 @@ class ModelRecord(Record, frozen=True):
     # machine version 5 on): this version has not served yet. Always lower than `version`, so a
     # chain of rollbacks ends.
     before: int = 0
-    # The user who unloaded it; written from state machine version 5 on.
+    # The user who unloaded or stopped it; written from state machine version 5 on.
     unloaded_by: str = ""
     # How long the model was unavailable while this version loaded, because its only worker had no
     # memory for both versions; written from state machine version 5 on.

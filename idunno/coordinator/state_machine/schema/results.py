@@ -135,6 +135,7 @@ TYPES: Final[dict[type[Any], type[msgspec.Struct]]] = {
     commands.Undeploy: Done,
     commands.Rollback: ModelResult,
     commands.SetLoaded: Done,
+    commands.SetStopped: Done,
     commands.Assign: Done,
     commands.Unassign: Done,
     commands.Reserve: Done,

@@ -126,6 +126,15 @@ class Registry:
             raise NotReady(f"model {model} is {record.state}: {reason_of(record)}; see `idunno models`")
         return record
 
+    def is_stopped(self, model: str) -> bool:
+        record = self.find(model)
+        return record is not None and record.configured.is_stopped
+
+    def check_not_stopped(self, model: str) -> None:
+        """Raises Conflict."""
+        if self.is_stopped(model):
+            raise Conflict(f"{model} is stopped: first run `idunno start {model}`")
+
     def models(self) -> list[ModelRecord]:
         """The deployed models, by name."""
         return [m.record for _, m in sorted(self._models.items()) if m.record is not None]
@@ -229,6 +238,7 @@ class Registry:
             return earlier
         entry = self._models.get(command.model)
         check_label("model", command.model)
+        self.check_not_stopped(command.model)
         check_kind(command.runtime, machine_version)
         check_settings(command)
         files = checked_files(command, namespace, machine_version)
@@ -297,6 +307,7 @@ class Registry:
         if (earlier := self.earlier_result(command.model, request)) is not None:
             return earlier
         record = self.get(command.model)
+        self.check_not_stopped(command.model)
         to = command.to or self.rollback_target(command.model)
         target = self.version(command.model, to) if to > 0 else None
         if target is None or target.before == NEVER_SERVED:
@@ -347,6 +358,7 @@ class Registry:
 
     def promote(self, command: Promote) -> Done:
         rollout = self._rollout(command.model)
+        self.check_not_stopped(command.model)
         check_range("the share in percent", command.percent, 0, 100)
         entry = self._models[command.model]
         record = entry.others[rollout.version]
@@ -409,6 +421,7 @@ class Registry:
         """Unload the model, or load it again. A model that has failed may be loaded again, too."""
         record, pending = self.get(command.model), self.pending(command.model)
         if command.loaded:
+            self.check_not_stopped(command.model)
             if not record.unloaded_by and record.state != "failed":
                 return Done(changed=False)
             if record.denied:
@@ -427,7 +440,7 @@ class Registry:
             if record.unloaded_by:
                 return Done(changed=False)
             record = msgspec.structs.replace(record, unloaded_by=by)
-        self._put(record, name_of)
+        self.put(record, name_of)
         return Done()
 
     def set_batch_size(self, model: str, batch_size: int) -> Done:
@@ -468,7 +481,7 @@ class Registry:
         record = msgspec.structs.replace(
             record, denied=denied, workers=(), reason="", failures=failures, failure_is_final=is_final
         )
-        self._put(record, name_of)
+        self.put(record, name_of)
 
     def _kept(self, model: str, version: int) -> ModelRecord:
         """Raises NotFound."""
@@ -489,10 +502,12 @@ class Registry:
     def assign(self, model: str, version: int, node: NodeId, name_of: NameOf, now_ms: int) -> Done:
         """Assign a worker to that version. Idempotent, but a worker that failed is retried."""
         record = self.version(model, version)
-        if record is None or any(w.node == node and w.state != "failed" for w in record.workers):
+        if record is None or record.configured.is_stopped:
+            return Done(changed=False)
+        if any(w.node == node and w.state != "failed" for w in record.workers):
             return Done(changed=False)
         others = tuple(w for w in record.workers if w.node != node)
-        self._put(msgspec.structs.replace(record, workers=(*others, WorkerRecord(node, "assigned", now_ms))), name_of)
+        self.put(msgspec.structs.replace(record, workers=(*others, WorkerRecord(node, "assigned", now_ms))), name_of)
         return Done()
 
     def unassign(self, model: str, version: int, node: NodeId, reason: str, name_of: NameOf) -> Done:
@@ -500,7 +515,7 @@ class Registry:
         if record is None or all(w.node != node for w in record.workers):
             return Done(changed=False)
         others = tuple(w for w in record.workers if w.node != node)
-        self._put(
+        self.put(
             msgspec.structs.replace(record, workers=others), name_of, lost=f"{name_of(node)}: {reason[:ERROR_MAX]}"
         )
         return Done()
@@ -540,7 +555,7 @@ class Registry:
         if is_final and is_strict_refusal(error):
             self._models[model].reject(version, "replay")
         record = msgspec.structs.replace(record, failure_is_final=is_final)
-        self._put(record, name_of, lost=f"{name_of(node)}: {error[:ERROR_MAX]}")
+        self.put(record, name_of, lost=f"{name_of(node)}: {error[:ERROR_MAX]}")
         current = self.version(model, version)
         return ModelResult(model, version, current.state if current is not None else "undeployed")
 
@@ -550,7 +565,8 @@ class Registry:
             entry.rows_done += rows
             entry.timing.add(timing)
 
-    def _put(self, record: ModelRecord, name_of: NameOf, lost: str = "") -> None:
+    def put(self, record: ModelRecord, name_of: NameOf, lost: str = "") -> None:
+        """Store a kept version, with the state that follows from it."""
         entry, record = self._models[record.model], with_derived_state(record, name_of, lost)
         if record.version == entry.pending and record.state == "failed":
             # The deploy has reported failure, so a slow worker must not activate it later.

@@ -182,7 +182,13 @@ def reason_of(record: ModelRecord) -> str:
     return f"no worker could set it up: {'; '.join(dict.fromkeys(record.failures))}"
 
 
+def stopped_reason(record: ModelRecord) -> str:
+    return f"{record.unloaded_by} has stopped it: run `idunno start {record.model}`"
+
+
 def _unloaded_reason(record: ModelRecord) -> str:
+    if record.configured.is_stopped:
+        return stopped_reason(record)
     return f"{record.unloaded_by} has unloaded it: load it over HTTP, or deploy it again"
 
 

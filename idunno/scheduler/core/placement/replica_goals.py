@@ -102,6 +102,8 @@ def _role(machine: MachineState, record: ModelRecord, *, abandon: bool) -> Role 
     model, version, registry = record.model, record.version, machine.registry
     serving, pending, rollout = registry.get(model), registry.pending(model), registry.rollout(model)
     is_first = record.before == NEVER_SERVED
+    if record.configured.is_stopped:
+        return None
     if record.denied or (record.state == "failed" and (is_first or record is pending)):
         return None
     if record is serving and not record.unloaded_by:

@@ -59,6 +59,7 @@ COMMANDS: list[c.Command] = [
     c.Undeploy("digits"),
     c.Rollback("digits", 0, (N1,)),
     c.SetLoaded("digits", False),
+    c.SetStopped("digits", True),
     c.Assign("digits", 1, N1, ""),
     c.Unassign("digits", 1, N1, ""),
     c.Reserve("digits", (), (), ""),

@@ -46,9 +46,9 @@ def test_a_release_that_does_not_know_a_command_applies_nothing_of_it(command: c
 
 def test_a_newer_cluster_is_refused_from_its_first_entry_and_from_its_snapshot() -> None:
     world = World.newest()
-    with pytest.raises(Incompatible, match="machine version 10"):
-        ClusterStateMachine.restored(_read(snapshot_of(world.machine)), supports=9)
-    assert ClusterStateMachine.restored(_read(snapshot_of(world.machine)), supports=10).roster.machine_version == 10
+    with pytest.raises(Incompatible, match="machine version 11"):
+        ClusterStateMachine.restored(_read(snapshot_of(world.machine)), supports=10)
+    assert ClusterStateMachine.restored(_read(snapshot_of(world.machine)), supports=11).roster.machine_version == 11
     first = c.Entry(c.FORMAT, 0, "init", "node", "", msgspec.structs.replace(genesis(), machine_version=5))
     with pytest.raises(Incompatible):
         ClusterStateMachine(supports=4).apply(Index(1), c.encode_entry(first))
@@ -95,6 +95,7 @@ def test_keys_of_repeated_requests_never_change_whatever_commands_are_called() -
         "remove-node": "RemoveNode",
         "pause-node": "PauseNode",
         "set-loaded": "SetLoaded",
+        "set-stopped": "SetStopped",
         "revoke-user": "RevokeUser",
         "delete-file": "DeleteFile",
         "set-retention": "SetRetention",
