@@ -5,6 +5,7 @@ from functools import partial
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from idunno.base.errors import Conflict, NotFound, PermissionDenied
 from idunno.base.ids import APPLICATION_PREFIX, NodeId
@@ -61,7 +62,7 @@ def _deploy(machine: MachineState, command: c.Deploy, caller: Caller) -> msgspec
         reservations.check_reserve(machine, command.reserve)
     old = machine.registry.versions(command.model)
     if old and machine.shares.co_owners(MODEL, command.model, old[0].owner):
-        command = msgspec.structs.replace(command, keep_owner=True)
+        command = replace(command, keep_owner=True)
     owner, *co_owners = first_owners(machine, command, caller.actor)
     if claimed_by := machine.configs.record(command.model).claimed_by:
         owner, co_owners = claimed_by, []
@@ -92,7 +93,7 @@ def _deploy(machine: MachineState, command: c.Deploy, caller: Caller) -> msgspec
         if old and machine.roster.machine_version >= CONFIG_SINCE:
             hand_over.keep_addresses(machine, old[0])
         if claimed_by or machine.configs.of(command.model):
-            machine.configs.put(msgspec.structs.replace(machine.configs.record(command.model), claimed_by=""))
+            machine.configs.put(replace(machine.configs.record(command.model), claimed_by=""))
             configure_versions(machine, command.model)
         if command.reserve is not None:
             reservations.apply_reserve(machine, command.reserve, done.version)
@@ -133,7 +134,7 @@ def _marked_if_indirect(machine: MachineState, command: c.Deploy, deployer: str)
         raise PermissionDenied(
             f"{command.model} has links, secrets or ports, so this version is refused: {trust.INDIRECT}"
         )
-    return msgspec.structs.replace(command, is_indirect=is_indirect)
+    return replace(command, is_indirect=is_indirect)
 
 
 def _rollback(machine: MachineState, command: c.Rollback, caller: Caller) -> msgspec.Struct:
@@ -418,7 +419,7 @@ def _set_application(machine: MachineState, command: c.SetApplication, caller: C
         name = command.application.name
         owner, *co_owners = (old.owner,) if old else first_owners(machine, command, caller.actor)
         awaited = _still_awaited(machine, old, command) if old else ()
-        new = msgspec.structs.replace(command.application, owner=owner, awaited=awaited)
+        new = replace(command.application, owner=owner, awaited=awaited)
         for variant in variants(new):
             if variant.version:
                 _check_pinnable(machine, variant.model, variant.version)
