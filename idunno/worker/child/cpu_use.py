@@ -25,11 +25,9 @@ class CpuUse:
         self._pid, self._of_container, self._counts_waits = pid, of_container, counts_waits
         self._before_s = self._cpu_s()
         self._waited_before_s = _waited_s(self._pid)
-        self.tasks_s = 0.0  # time spent on the agent's tasks since then
 
-    def cores(self, requests_s: float) -> float:
-        """`requests_s`: time spent on online requests. Returns 0 if it has not worked enough."""
-        worked_s = self.tasks_s + requests_s
+    def cores(self, worked_s: float) -> float:
+        """`worked_s`: its time for tasks and requests since then. 0: that is too short."""
         if worked_s < MEASURE_MIN_S:
             return 0.0
         waited_s = max(0.0, _waited_s(self._pid) - self._waited_before_s)  # a thread that ends takes its count along

@@ -8,7 +8,7 @@ from idunno.base.errors import ModelFailed
 from idunno.base.os_errors import reason
 from idunno.ipc.start_slots import StartSlots
 from idunno.sandbox.host.sandboxes import Sandboxes
-from idunno.worker.child.process import ChildRunner
+from idunno.worker.child.runner import ChildRunner
 from idunno.worker.core.process_spec import PLAIN_PROCESS, ProcessSpec
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
 from idunno.worker.hosting.runner import Runner

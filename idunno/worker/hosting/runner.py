@@ -1,4 +1,4 @@
-"""What the agent needs of a model's process. child/process.py has the real one."""
+"""What the agent needs of a model's process. child/runner.py has the real one."""
 
 from __future__ import annotations
 

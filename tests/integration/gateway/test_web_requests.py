@@ -30,7 +30,7 @@ from idunno.models.kinds.launch import Launch
 from idunno.runner.web.server import HUNG_MAX
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.scheduler.core.common.messages import Assignment
-from idunno.worker.child import hold, process
+from idunno.worker.child import exchange, hold
 from idunno.worker.child.factory import ChildFactory
 from idunno.worker.core.cores import Cores
 from idunno.worker.hosting.channels import ProcessChannels
@@ -378,11 +378,11 @@ async def test_a_hold_gives_up_on_a_long_request_and_ends_when_cancelled(tmp_pat
 
 
 async def test_a_task_that_is_cancelled_during_a_hold_kills_no_process(tmp_path, monkeypatch):
-    monkeypatch.setattr(process, "STOP_S", 0)
+    monkeypatch.setattr(exchange, "STOP_S", 0)
     async with served(tmp_path, toml="timeout = 1") as site:
         async with site.runner.between_requests():
             task = asyncio.create_task(site.runner.answer(b"[{}]", "json", timeout_s=30))
-            await until(lambda: site.runner._state == "busy")
+            await until(lambda: site.runner._process.state == "busy")
             task.cancel()
             await asyncio.wait([task], timeout=1.5)
         await asyncio.wait([task])

@@ -22,9 +22,9 @@ from idunno.ipc.inference import BatchResponse, BodyRequest, RowsRequest, decode
 from idunno.ipc.packets import INLINE_BYTES, Ended, Packets
 from idunno.models.signature import rules_of
 from idunno.sandbox.host.sandboxes import Sandboxes
-from idunno.worker.child import process
+from idunno.worker.child import exchange, hang_watch
 from idunno.worker.child.factory import ChildFactory
-from idunno.worker.child.process import ChildRunner
+from idunno.worker.child.runner import ChildRunner
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
 from idunno.worker.hosting.runner import ProcessRole
 from tests.support.samples.onnx_graphs import encoder
@@ -246,7 +246,7 @@ async def test_only_tasks_settle_whether_rows_run_together(tmp_path: Path) -> No
 
 
 async def test_a_process_in_which_a_request_hangs_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(process, "CHECK_S", 0.05)
+    monkeypatch.setattr(hang_watch, "CHECK_S", 0.05)
     monkeypatch.setattr("idunno.models.signature.CALL_S", 0.1)
     async with opened(tmp_path, endless(tmp_path / "m")) as (runner, asker):
         with pytest.raises(Ended, match=r"it did not answer a request within 0\.1 s"):
@@ -269,7 +269,7 @@ def test_a_question_that_an_idle_process_leaves_unread_hangs_too() -> None:
 async def test_the_time_of_requests_does_not_count_against_a_task(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(process, "STOP_S", 0.1)
+    monkeypatch.setattr(exchange, "STOP_S", 0.1)
     (tmp_path / "in.jsonl").write_bytes(b"[1, 2]\n")
     async with opened(tmp_path, endless(tmp_path / "m")) as (runner, asker):
         await runner.count(Count(str(tmp_path / "in.jsonl"), "jsonl"), timeout_s=LIMIT_S)  # now it has the input

@@ -29,9 +29,9 @@ from idunno.runner.serve_loop import ServeLoop
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.process_folders import ProcessFolders
 from idunno.sandbox.host.sandboxes import Pipes, Sandbox, Sandboxes
-from idunno.worker.child import process as model_process
+from idunno.worker.child import exchange
 from idunno.worker.child.factory import ChildFactory
-from idunno.worker.child.process import ChildRunner
+from idunno.worker.child.runner import ChildRunner
 from idunno.worker.hosting.runner import ProcessRole
 from tests.support.worker import EXAMPLES, add_one, endless, labels, npy, output_under_way, png, until, zipped
 
@@ -209,7 +209,7 @@ def test_nan_and_infinity_become_null(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_model_that_never_returns_is_killed_at_its_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(model_process, "STOP_S", 0.1)
+    monkeypatch.setattr(exchange, "STOP_S", 0.1)
     (tmp_path / "in.jsonl").write_bytes(b"[1, 2]\n")
 
     async def work(runner: ChildRunner) -> None:
@@ -240,7 +240,7 @@ def test_a_child_killed_in_the_middle_of_a_task_says_how_it_died(tmp_path: Path)
 
 @pytest.mark.slow
 def test_a_child_that_does_not_stop_a_task_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(model_process, "STOP_S", 0.1)
+    monkeypatch.setattr(exchange, "STOP_S", 0.1)
     (tmp_path / "in.jsonl").write_bytes(b"[1, 2]\n")
 
     async def work(runner: ChildRunner) -> None:
@@ -344,7 +344,7 @@ async def test_the_child_ends_when_its_stdin_does(tmp_path: Path) -> None:
     runner = await ChildFactory(Sandboxes(str(tmp_path)))()
     assert isinstance(runner, ChildRunner)
     await runner.close()
-    assert runner.returncode == 0
+    assert runner._process.returncode == 0
 
 
 async def scripted(code: str, folder: Path) -> ChildRunner:

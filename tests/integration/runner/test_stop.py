@@ -108,7 +108,7 @@ async def test_a_save_at_the_stop_finishes(tmp_path, kind, code):
 async def test_no_save_begins_when_the_node_dies(tmp_path, case):
     """Its pipes close before the kernel kills its processes, which would cut the save off."""
     async with running(tmp_path, *SAVES[case]) as process:
-        process.runner._stdin.close()
+        process.runner._process.stdin.close()
         await until(lambda: not process.runner.alive)
     assert "saved" not in process.log
 

@@ -1,0 +1,88 @@
+"""The online requests of a model's process. They bypass the agent, which has only the channel."""
+
+from __future__ import annotations
+
+import asyncio
+
+from idunno.ipc.activity import Symptom
+from idunno.models.signature import Signature
+from idunno.worker.child.hold import Holds
+from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
+
+
+class OnlineRequests:
+    """Those of one process. Without a channel, as after its exit, it has none."""
+
+    def __init__(self, channel: ProcessChannel | None, channels: ProcessChannels) -> None:
+        self._channel, self._channels = channel, channels
+        self.holds = Holds(channel.activity if channel else None)
+
+    @property
+    def has_channel(self) -> bool:
+        return self._channel is not None
+
+    @property
+    def last_s(self) -> float:
+        return 0.0 if self._channel is None else self._channel.activity.last_s
+
+    @property
+    def total_s(self) -> float:
+        """The time spent on them."""
+        return 0.0 if self._channel is None else self._channel.activity.requests_s
+
+    @property
+    def total_with_holds_s(self) -> float:
+        """The time that counts in no task's timeout."""
+        return 0.0 if self._channel is None else self.total_s + self.holds.total_s
+
+    @property
+    def has_request(self) -> bool:
+        return self._channel is not None and self._channel.activity.request_since() is not None
+
+    @property
+    def has_batch(self) -> bool:
+        return self._channel is not None and self._channel.activity.has_batch
+
+    @property
+    def has_long_work(self) -> bool:
+        return self._channel is not None and self._channel.activity.has_long_work
+
+    def waiting_since_s(self, *, is_idle: bool) -> float | None:
+        """Since when a request has made no progress; None: there is none. `is_idle`: the process
+        has no task that could keep it from reading one."""
+        if (channel := self._channel) is None:
+            return None
+        now_s = asyncio.get_running_loop().time()
+        return channel.activity.request_since() or channel.unread_since(now_s, is_idle=is_idle)
+
+    def symptoms(self) -> list[Symptom]:
+        return [] if self._channel is None else self._channel.activity.symptoms()
+
+    def set_load_clock(self, excused_s: float) -> None:
+        if self._channel is not None:
+            self._channel.activity.set_excused(excused_s)
+
+    def label(self, model: str, version: int, pid: int) -> None:
+        """Name the loaded process, before the first `publish`."""
+        if self._channel is not None:
+            self._channel.model, self._channel.version = model, version
+            self._channel.pid, self._channel.loaded_s = pid, asyncio.get_running_loop().time()
+
+    def publish(self, signature: Signature | None) -> None:
+        if self._channel is not None:
+            self._channels.opened(self._channel, signature)
+
+    async def withdraw(self) -> None:
+        if self._channel is not None:
+            await self._channels.withdraw(self._channel)
+
+    def report_death(self, how: str) -> None:
+        if self._channel is not None:
+            self._channel.report_death(how)
+
+    def end(self) -> None:
+        """The process has exited."""
+        if self._channel is not None:
+            self._channels.ended(self._channel)
+            self._channel.close()
+            self._channel = None
