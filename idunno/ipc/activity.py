@@ -22,7 +22,7 @@ from idunno.models.hosted.execution import Hint, ModelPart
 
 _FIELDS: Final = struct.Struct("<ddd")
 """When the current request began (0: there is none), the total time of requests, and when the last
-one arrived (0: never)."""
+one began or ended (0: never)."""
 _MISMATCH_AT: Final = _FIELDS.size
 _HELD_AT: Final = _MISMATCH_AT + 1
 RUNNER_THREAD: Final = _HELD_AT + 1
@@ -73,8 +73,7 @@ class Activity:
 
     def end(self, took_s: float) -> None:
         """The request is over."""
-        _, before_s, last_s = _FIELDS.unpack_from(self._page)
-        _FIELDS.pack_into(self._page, 0, 0.0, before_s + took_s, last_s)
+        _FIELDS.pack_into(self._page, 0, 0.0, _FIELDS.unpack_from(self._page)[1] + took_s, time.monotonic())
 
     def on_web_request(self, step: int, now_s: float) -> None:
         """The app is about to get the request that this step opens."""
@@ -117,7 +116,7 @@ class Activity:
 
     @property
     def last_s(self) -> float:
-        """When the last request came; 0: none did."""
+        """When the process last had a request; 0: never."""
         return max(self._both(2))
 
     def set_excused(self, excused_s: float) -> None:

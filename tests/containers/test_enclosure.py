@@ -18,9 +18,11 @@ from pathlib import Path
 import pytest
 
 from idunno.ipc import refusals
+from idunno.ipc.masking import Mask
 from idunno.sandbox.containers.podman import FOLDER, GIVEN, Podman, remove_all
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.sandboxes import Sandboxes
+from idunno.worker.hosting.own_folder import OwnFolder
 from tests.cluster.harness import until
 from tests.containers.engine import program
 from tests.integration.sandbox import servers
@@ -258,6 +260,22 @@ async def test_shared_memory_counts_once_and_cpu_time_of_ended_children_counts(n
         assert file.read().cpu_s >= 0.25
         assert not box.kill_reason
         assert [change.path for change in file.read_changes()] == ["/a.db"]
+
+
+async def test_a_write_of_a_resting_container_is_listed_on_request(node):
+    code = (
+        "import mmap; f = open('/a.db', 'w+b'); f.truncate(9); m = mmap.mmap(f.fileno(), 0)\n"
+        "import signal; signal.signal(signal.SIGUSR1, lambda *_: (m.write(b'x'), print('written')))\n"
+        "print('ready'); time.sleep(1000)"
+    )
+    async with node.running(python(code)) as box:
+        await box.pipes.stderr.readuntil(b"ready")
+        folder = OwnFolder("m", 1, box.own, Mask(), box.container)
+        await folder.count_changes_from_now()
+        assert await folder.changed_now() == []
+        os.kill(max(pid for pid, line in tree_of(box.transport.get_pid()).items() if "/a.db" in line), signal.SIGUSR1)
+        await box.pipes.stderr.readuntil(b"written")
+        assert await folder.changed_now() == ["/a.db"]
 
 
 async def test_a_mapped_memory_file_counts_once(node):

@@ -42,8 +42,10 @@ class StopService:
 
     def _phase(self, stop: ProcessStop) -> str:
         """The scheduler tells a worker of a replaced version only a moment later."""
-        in_use = {one.version for one in self._node.machine.versions_in_use(stop.model)}
-        return "draining" if stop.phase == "serving" and stop.version not in in_use else stop.phase
+        versions = self._node.machine.versions_in_use(stop.model)
+        in_use = {one.version for one in versions if not one.configured.is_stopped}
+        is_about_to_drain = stop.phase in ("serving", "finishing") and stop.version not in in_use
+        return "draining" if is_about_to_drain else stop.phase
 
     async def _gather(self, call: Call[AskStops]) -> StopReport:
         """Nodes that are down or of an earlier release are left out."""

@@ -11,6 +11,10 @@ from idunno.base.memory_files import memory_file
 _SUMS: Final = struct.Struct("dqqqqq")
 _CHANGE: Final = struct.Struct("q200s201s")
 CHANGES_MAX: Final = 16
+_NUMBER: Final = struct.Struct("q")
+_ASKED_AT: Final = _SUMS.size + CHANGES_MAX * _CHANGE.size
+_ANSWERED_AT: Final = _ASKED_AT + _NUMBER.size
+"""The number of the node's last request for the changes, and of the last one that they answer."""
 
 
 class Usage(NamedTuple):
@@ -52,6 +56,25 @@ class UsageFile:
         """The latest ones, without logs and caches."""
         rows = _CHANGE.iter_unpack(self._read(CHANGES_MAX * _CHANGE.size, _SUMS.size))
         return [Change(time_ns, *map(_text, paths)) for time_ns, *paths in rows if time_ns]
+
+    def ask_for_changes(self) -> int:
+        """Returns the number that `answered` reaches when they have been listed again."""
+        number = self.asked() + 1
+        os.pwrite(self.descriptor, _NUMBER.pack(number), _ASKED_AT)
+        return number
+
+    def asked(self) -> int:
+        return int(_NUMBER.unpack(self._read(_NUMBER.size, _ASKED_AT))[0])
+
+    def write_answered(self, number: int) -> None:
+        os.pwrite(self.descriptor, _NUMBER.pack(number), _ANSWERED_AT)
+
+    def answered(self) -> int:
+        return int(_NUMBER.unpack(self._read(_NUMBER.size, _ANSWERED_AT))[0])
+
+    @property
+    def is_closed(self) -> bool:
+        return self.descriptor < 0
 
     def close(self) -> None:
         descriptor, self.descriptor = self.descriptor, -1

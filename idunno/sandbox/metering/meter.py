@@ -56,6 +56,7 @@ class Meter:
         self._reader = CounterReader(self._processes, scratch)
         self._files_pace = FilesPace(self._reader.storage, self._reader.written_bytes)
         self._files_due = threading.Semaphore(0)
+        self._asked = 0  # the node's last request for the changes
         self._stored_bytes = self._memory_file_bytes = 0
         self._shared_bytes = self._mapped_bytes = self._resident_then = 0
         self._shared_due_s = 0.0
@@ -71,7 +72,8 @@ class Meter:
                 memory = self._memory_bytes()
             lasting = min(before, memory)  # a child of vfork briefly shows all of its parent's
             self._report(work.ticks / TICKS_PER_S, lasting, counters.threads)
-            if self._files_pace.begin_if_due(work, now_s):
+            asked_before, self._asked = self._asked, self._file.asked()
+            if self._files_pace.begin_if_due(work, now_s) or self._asked != asked_before:
                 self._files_due.release()
             time.sleep(INTERVAL_S)
 
@@ -79,8 +81,9 @@ class Meter:
         """Never returns. It has its own thread, because many files take seconds."""
         while True:
             self._files_due.acquire()
-            before_s = time.thread_time()
+            before_s, asked = time.thread_time(), self._asked
             self._measure_files()
+            self._file.write_answered(asked)
             if self._caches is not None:
                 self._caches.measure(self._reader.written_bytes())
             self._files_pace.end(time.thread_time() - before_s, time.monotonic())

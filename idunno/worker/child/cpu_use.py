@@ -34,7 +34,7 @@ class CpuUse:
         return max(0.01, (self._cpu_s() - self._before_s + waited_s * self._counts_waits) / worked_s)
 
     def _cpu_s(self) -> float:
-        return _ran_s(self._pid) + self._of_container().cpu_s
+        return ran_s(self._pid) + self._of_container().cpu_s
 
 
 def times_of_tree(root: int) -> dict[int, CpuTimes]:
@@ -42,7 +42,7 @@ def times_of_tree(root: int) -> dict[int, CpuTimes]:
     tree = [root]
     for pid in tree:
         tree += map(int, b" ".join(_of_threads(pid, "children")).split())
-    return {pid: CpuTimes(_ran_s(pid), _waited_s(pid)) for pid in tree}
+    return {pid: CpuTimes(ran_s(pid), _waited_s(pid)) for pid in tree}
 
 
 def _of_threads(pid: int, file: str) -> Iterator[bytes]:
@@ -56,7 +56,8 @@ def _waited_s(pid: int) -> float:
     return sum(int(times.split()[1]) for times in _of_threads(pid, "schedstat")) / 1e9
 
 
-def _ran_s(pid: int) -> float:
+def ran_s(pid: int) -> float:
+    """The CPU time of all threads of a process."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
     except OSError:  # it has just ended

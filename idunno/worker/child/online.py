@@ -23,7 +23,11 @@ class OnlineRequests:
 
     @property
     def last_s(self) -> float:
-        return 0.0 if self._channel is None else self._channel.activity.last_s
+        """As Runner.last_request_s. The process writes no time during a call of its model."""
+        if self._channel is None:
+            return 0.0
+        written_s = self._channel.activity.last_s
+        return max(written_s, asyncio.get_running_loop().time()) if self.has_request else written_s
 
     @property
     def total_s(self) -> float:
@@ -46,6 +50,13 @@ class OnlineRequests:
     @property
     def has_long_work(self) -> bool:
         return self._channel is not None and self._channel.activity.has_long_work
+
+    @property
+    def has_work(self) -> bool:
+        return self.has_request or self.has_long_work
+
+    def is_idle_since(self, since_s: float) -> bool:
+        return not self.has_work and self.last_s <= since_s
 
     def waiting_since_s(self, *, is_idle: bool) -> float | None:
         """Since when a request has made no progress; None: there is none. `is_idle`: the process
@@ -72,9 +83,20 @@ class OnlineRequests:
         if self._channel is not None:
             self._channels.opened(self._channel, signature)
 
-    async def withdraw(self) -> None:
+    async def withdraw(self, *, is_patient: bool = False) -> None:
         if self._channel is not None:
-            await self._channels.withdraw(self._channel)
+            await self._channels.withdraw(self._channel, is_patient=is_patient)
+
+    async def withdraw_if_idle(self, since_s: float) -> bool:
+        """As in Runner."""
+        if (channel := self._channel) is None:
+            return True
+        if not self.is_idle_since(since_s) or not await self._channels.withdraw_if_idle(channel):
+            return False
+        if self.is_idle_since(since_s):
+            return True
+        self._channels.reopen(channel)  # it has answered a request meanwhile
+        return False
 
     def report_death(self, how: str) -> None:
         if self._channel is not None:

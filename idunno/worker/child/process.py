@@ -129,20 +129,24 @@ class ChildProcess:
 
     @property
     def is_stopping(self) -> bool:
-        return self._closing is not None
+        return self.stop.is_ordered.is_set() or self.stop.phase in ("draining", "signalled")
 
     @property
     def is_signalled(self) -> bool:
         return self.stop.phase == "signalled"
 
     async def close(self) -> None:
+        self.stop.is_ordered.set()
+        await self.close_when_done()
+
+    async def close_when_done(self) -> None:
         self._closing = self._closing or asyncio.create_task(self._close(), name="stop of a process")
         await asyncio.shield(self._closing)
 
     async def _close(self) -> None:
         try:
             if self.alive and self.state != "starting" and not self.is_standby:  # these have nothing to finish
-                await self.stop.run(self.online.withdraw, lambda: self.online.has_batch)
+                await self.stop.run(self.online)
         finally:
             await self.reap()
 

@@ -53,7 +53,7 @@ from idunno.models.kinds import kind
 from idunno.models.signature import Signature, call_timeout_s
 from idunno.models.timeouts import LOAD_S
 from idunno.sandbox.host.sandboxes import Sandbox
-from idunno.worker.child.cpu_use import CpuUse, times_of_tree
+from idunno.worker.child.cpu_use import CpuUse, ran_s, times_of_tree
 from idunno.worker.child.exchange import IMPORT, LOAD, TASK, Exchange
 from idunno.worker.child.process import ChildProcess
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels, allocated_bytes
@@ -81,6 +81,7 @@ class ChildRunner:
         self._call = self._exchange.call
         self._folder = ""  # the model's, as the process sees it
         self._cpu_use: CpuUse | None = None
+        self._own: OwnFolder | None = None  # if its changes count
 
     # -- the process -------------------------------------------------------------------------------
 
@@ -107,6 +108,17 @@ class ChildRunner:
     @property
     def has_long_work(self) -> bool:
         return self._process.online.has_long_work
+
+    @property
+    def cpu_s(self) -> float:
+        return ran_s(self.pid) + self._sandbox.container_usage().cpu_s
+
+    @property
+    def exit_reason(self) -> str:
+        return self._process.exit_reason
+
+    async def unsaved_files(self) -> list[str]:
+        return [] if self._own is None else await self._own.changed_now()
 
     async def cpu_times(self) -> dict[int, CpuTimes]:
         return await asyncio.to_thread(times_of_tree, self.pid)
@@ -139,6 +151,12 @@ class ChildRunner:
 
     async def close(self) -> None:
         await self._process.close()
+
+    async def close_when_done(self) -> None:
+        await self._process.close_when_done()
+
+    async def withdraw_if_idle(self, since_s: float) -> bool:
+        return await self._process.online.withdraw_if_idle(since_s)
 
     def _report_exit(self, had_requests: bool) -> None:
         self.on_exit(had_requests)
@@ -174,6 +192,7 @@ class ChildRunner:
         self._exchange.total_s = 0.0
         self._cpu_use = CpuUse(self.pid, sandbox.container_usage, counts_waits=not process.is_web)
         if (role.is_writable and not role.is_private) or sandbox.container is not None:
+            self._own = own
             await own.count_changes_from_now()
         if role.is_private:
             process.end_log()  # the rows of a replay or an example reach no log

@@ -122,7 +122,7 @@ class Listener(Protocol):
 
     async def close_if_idle(self, channel: ProcessChannel) -> bool:
         """Close the channel only if it has no request, stream or WebSocket, and return whether it
-        is closed. `channel_opened` undoes that."""
+        is closed. `channel_opened` undoes that. If this is cancelled, the channel serves on."""
         ...
 
     def channel_closed(self, channel: ProcessChannel) -> None:
@@ -177,15 +177,17 @@ class ProcessChannels:
 
     async def withdraw(self, channel: ProcessChannel, *, is_patient: bool = False) -> None:
         if channel.number in self._open and self.listener is not None:
-            if is_patient:
-                await self.listener.channel_closes(channel, is_patient=True)
-            else:
-                await self.listener.channel_closes(channel)
+            await self.listener.channel_closes(channel, is_patient=is_patient)
 
     async def withdraw_if_idle(self, channel: ProcessChannel) -> bool:
         if channel.number in self._open and self.listener is not None:
             return await self.listener.close_if_idle(channel)
         return True
+
+    def reopen(self, channel: ProcessChannel) -> None:
+        """Undo `withdraw_if_idle`."""
+        if channel.number in self._open:
+            self.opened(channel, channel.signature)
 
     def ended(self, channel: ProcessChannel) -> None:
         for notify in self.on_exit:

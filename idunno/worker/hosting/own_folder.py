@@ -13,7 +13,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from idunno.base.errors import InvalidArgument
+from idunno.base.errors import InvalidArgument, Unavailable
+from idunno.base.os_errors import reason
 from idunno.base.text import one_line
 from idunno.ipc import refusals
 from idunno.ipc.control import WORKING_FOLDER
@@ -22,6 +23,7 @@ from idunno.models.findings import Finding
 from idunno.models.hosted.changed_files import NAMES_SHOWN, has_sources, how_to_keep, is_data, listed, path_to_keep
 from idunno.models.hosted.companions import is_duckdb_file
 from idunno.models.kinds.run_files import RunFiles
+from idunno.sandbox.child.container_usage import UsageFile
 from idunno.sandbox.host import folders
 from idunno.sandbox.host.sandboxes import ContainerFiles, Sandbox
 from idunno.worker.core.reports import reported_in
@@ -32,6 +34,9 @@ log = logging.getLogger("idunno.worker")
 PATH_CHARACTERS_MAX: Final = 120
 SQLITE_WAL: Final = "-wal"
 """SQLite keeps a database's new rows in this file beside it. A reader creates an empty one."""
+LISTING_S: Final = 30.0
+"""The time that a container's supervisor has to list its changes."""
+LISTING_POLL_S: Final = 0.05
 
 
 class Findings(NamedTuple):
@@ -74,6 +79,20 @@ class OwnFolder:
         except OSError as error:
             self._log(error)
             return Findings([], [], [], [])
+
+    async def changed_now(self) -> list[str]:
+        """The first few changed files, with all writes before this call. Raises Unavailable."""
+        if self._loaded_ns is None:
+            raise Unavailable("its files could not be inspected after its load")
+        try:
+            async with self._one_scan:
+                changed = await asyncio.to_thread(self._changed)
+            if not changed and self._container is not None:
+                await _renew_changes(self._container.usage)
+                changed = self._changed()
+        except OSError as error:
+            raise Unavailable(f"its files cannot be inspected: {reason(error)}") from error
+        return sorted(changed)[: NAMES_SHOWN + 1]
 
     def _findings(self) -> Findings:
         changed = self._changed()
@@ -124,6 +143,18 @@ class OwnFolder:
 
     def _masked(self, path: str) -> str:
         return one_line(self._mask.text(path), characters_max=PATH_CHARACTERS_MAX)
+
+
+async def _renew_changes(usage: UsageFile) -> None:
+    """Have a container's supervisor list its changes, which it rarely does at rest."""
+    now_s = asyncio.get_running_loop().time
+    number, deadline_s = usage.ask_for_changes(), now_s() + LISTING_S
+    while usage.answered() < number:
+        if usage.is_closed:
+            raise Unavailable("its container has ended")
+        if now_s() >= deadline_s:
+            raise Unavailable(f"the files of its container were not listed within {LISTING_S:g} s")
+        await asyncio.sleep(LISTING_POLL_S)
 
 
 class OwnFolders:

@@ -104,7 +104,8 @@ class Runner(Protocol):
 
     @property
     def last_request_s(self) -> float:
-        """When the process last received an online request, by the loop's clock; 0: never."""
+        """When the process last had an online request or work that one began, by the loop's clock;
+        0: never. The runner's own calls, such as those of the health path, do not count."""
         ...
 
     @property
@@ -123,7 +124,8 @@ class Runner(Protocol):
         ...
 
     async def unsaved_files(self) -> list[str]:
-        """Some of the data files that it has changed outside a volume, which its end would lose."""
+        """Some of the data files that it has changed outside a volume, which its end would lose.
+        Raises Unavailable if they cannot be inspected: it may have some then."""
         ...
 
     async def cpu_times(self) -> dict[int, CpuTimes]:
@@ -210,7 +212,9 @@ class Runner(Protocol):
         ...
 
     @property
-    def is_stopping(self) -> bool: ...
+    def is_stopping(self) -> bool:
+        """False while `close_when_done` waits for its work."""
+        ...
 
     @property
     def has_ended_cleanly(self) -> bool:

@@ -7,7 +7,7 @@ import math
 import signal
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple, Protocol
 
 from idunno.base.tasks import abandon
 from idunno.ipc import control
@@ -38,6 +38,22 @@ class Kill(NamedTuple):
     at_s: float  # by the loop's clock
 
 
+class OpenWork(Protocol):
+    """What the stop of a process waits for."""
+
+    @property
+    def has_batch(self) -> bool: ...
+
+    @property
+    def has_work(self) -> bool:
+        """Whether it has a batch, a web request or long work."""
+        ...
+
+    async def withdraw(self, *, is_patient: bool = False) -> None:
+        """The gateway's drain."""
+        ...
+
+
 class Stops:
     """What the stops of a node's processes share."""
 
@@ -65,7 +81,10 @@ class ProcessStop:
 
     def __init__(self, stops: Stops, sandbox: Sandbox) -> None:
         self._stops, self._sandbox = stops, sandbox
-        self.phase: Literal["serving", "draining", "signalled"] = "serving"
+        self.phase: Literal["serving", "finishing", "draining", "signalled"] = "serving"
+        """While it is finishing, it has no new requests, and no time limit for its work."""
+        self.is_ordered = asyncio.Event()
+        """Ends the phase "finishing", or skips it."""
         self.model, self.version = "", 0
         self.setting_s = 0  # a copy, since an undeploy deletes the settings before the stop
         self._grace_s = 0.0
@@ -90,14 +109,33 @@ class ProcessStop:
         status = self._sandbox.transport.get_returncode()
         return self.phase == "signalled" and status in _CLEAN_STATUSES and not self._sandbox.kill_reason
 
-    async def run(self, withdraw: Callable[[], Awaitable[None]], has_batch: Callable[[], bool]) -> None:
-        """Returns when the process has exited, or was killed. `withdraw`: the gateway's drain."""
-        self.phase, stops = "draining", self._stops
-        batch_ends_s = asyncio.get_running_loop().time() + WORK_S
-        await self._wait(lambda: stops.drains_end_s, withdraw())
-        await self._wait(lambda: min(batch_ends_s, stops.drains_end_s) if has_batch() else 0.0)
+    async def run(self, work: OpenWork) -> None:
+        """Returns when the process has exited, or was killed."""
+        if self._is_patient():
+            await self._finish(work)
+        if not self._is_patient():
+            await self._drain(work)
         if not self._sandbox.pipes.exited.is_set():
             await self._signal_and_wait()
+
+    def _is_patient(self) -> bool:
+        return not self.is_ordered.is_set() and self._stops.drains_end_s == math.inf
+
+    async def _finish(self, work: OpenWork) -> None:
+        """Wait for all of its work, or until the stop is no longer patient."""
+
+        def while_patient(has_work: bool = True) -> float:
+            return math.inf if has_work and self._is_patient() else 0.0
+
+        self.phase = "finishing"
+        await self._wait(while_patient, work.withdraw(is_patient=True), self.is_ordered.wait())
+        await self._wait(lambda: while_patient(work.has_work), self.is_ordered.wait())
+
+    async def _drain(self, work: OpenWork) -> None:
+        self.phase, stops = "draining", self._stops
+        batch_ends_s = asyncio.get_running_loop().time() + WORK_S
+        await self._wait(lambda: stops.drains_end_s, work.withdraw())
+        await self._wait(lambda: min(batch_ends_s, stops.drains_end_s) if work.has_batch else 0.0)
 
     async def _signal_and_wait(self) -> None:
         """At End, the process closes its connections and signals the app."""
@@ -118,7 +156,7 @@ class ProcessStop:
 
     def on_exit(self) -> None:
         self._stops.living.discard(self)
-        if self.phase == "serving" or not self.model:
+        if self.phase in ("serving", "finishing") or not self.model:
             return
         status = self._sandbox.transport.get_returncode()
         if status == EXIT_WORK_CUT:
@@ -137,7 +175,7 @@ class ProcessStop:
             return "no longer wait is possible"
         return f"allow more time with `idunno config {self.model} --stop-timeout SECONDS`"
 
-    async def _wait(self, deadline_s: Callable[[], float], *others: Awaitable[None]) -> None:
+    async def _wait(self, deadline_s: Callable[[], float], *others: Awaitable[object]) -> None:
         """Wait for the deadline, the exit, or one of the others."""
         waits = [asyncio.ensure_future(one) for one in (self._sandbox.exited(), *others)]
         try:

@@ -5,7 +5,11 @@ import asyncio
 import json
 import threading
 import time
+from pathlib import Path
 
+import idunno.runner.health.path
+
+idunno.runner.health.path.CHECK_S = 0.05
 notes, gate = [], asyncio.Event()
 
 
@@ -17,6 +21,16 @@ def save():
 async def save_later():
     await asyncio.sleep(0.4)
     notes.append("saved")
+
+
+def tick():
+    while True:
+        time.sleep(60)
+
+
+async def tick_later():
+    while True:  # noqa: ASYNC110
+        await asyncio.sleep(60)
 
 
 def events(has_left):
@@ -53,6 +67,13 @@ async def app(scope, receive, send):
             threading.Thread(target=save).start()
         case "/task":
             asyncio.create_task(save_later())  # noqa: RUF006
+        case "/timers":
+            threading.Thread(target=tick, daemon=True).start()
+            asyncio.create_task(tick_later())  # noqa: RUF006
+        case "/health":
+            print("checked", flush=True)
+        case "/write":
+            Path(body.decode()).write_text("data")
         case "/events":
             await start(headers=[(b"Content-Type", b"text/event-stream")])
             has_left = threading.Event()

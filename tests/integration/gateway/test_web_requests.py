@@ -1,127 +1,33 @@
 """Web requests from the inference service to real processes: here, over a link, and relayed."""
 
 import asyncio
-import json
 import os
-import shutil
 import signal
-import time
-from contextlib import AsyncExitStack, asynccontextmanager
-from pathlib import Path
 from types import SimpleNamespace
 
-import msgspec
 import pytest
-from msgspec.structs import replace
 
 from idunno.base.errors import ConnectionLost, DeadlineExceeded, Exhausted, ModelFailed, NotReady
 from idunno.gateway.channels import outbound
 from idunno.gateway.channels.web_steps import WebSteps
 from idunno.gateway.control.messages import ChannelFree, Demands, Predicted
-from idunno.gateway.inference.core.request import Body, ModelRoute, Stopping
+from idunno.gateway.inference.core.request import Body, Stopping
 from idunno.gateway.inference.core.web_calls import AppLost
-from idunno.gateway.inference.service import InferenceService
-from idunno.gateway.inference.web import WebClientRequest, WebResponse
-from idunno.ipc.control import Load
-from idunno.ipc.packets import Packets
-from idunno.models.hosted.web import BODY_BYTES_MAX, REQUESTS_MAX, WebRequest
-from idunno.models.kinds.folders import ENTRY
-from idunno.models.kinds.launch import Launch
+from idunno.models.hosted.web import BODY_BYTES_MAX, REQUESTS_MAX
 from idunno.runner.web.server import HUNG_MAX
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.child import exchange, hold
 from idunno.worker.child.factory import ChildFactory
 from idunno.worker.core.cores import Cores
-from idunno.worker.hosting.channels import ProcessChannels
 from idunno.worker.hosting.model_processes import ModelProcesses
-from idunno.worker.hosting.runner import ProcessRole
 from idunno.worker.hosting.warm_runners import WarmRunners
-from tests.integration.gateway.nodes import Nodes
+from tests.integration.gateway.web_site import WAIT, send_row, served
 from tests.support.worker import until
-from tests.unit.gateway.fake_replicas import Request, has_replica, invite, world
+from tests.unit.gateway.fake_replicas import Request, has_replica, invite
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("forked_runners")]
 every_way = pytest.mark.parametrize("way", ["local", "link", "relay"])
-WAIT = b'{"wait":1}'
-
-
-class Client(WebClientRequest):
-    status, error, has_room = 0, None, True
-
-    def __init__(self, service, body):
-        super().__init__(service, service.endpoint("m"), Body(body), object(), "ann", 0.0, "")
-        self.body = bytearray()
-
-    def send_head(self, status, headers):
-        self.status = status
-
-    def send_chunk(self, value):
-        self.body += value
-        return self.has_room
-
-    def respond(self, outputs):
-        if isinstance(outputs, WebResponse):
-            self.status, self.body = outputs.status, outputs.body
-
-    def refuse(self, error):
-        self.error = error
-
-    def __await__(self):
-        yield from until(lambda: self.finished).__await__()
-        return self
-
-
-class Site(Nodes):
-    """Clients call the gateway `here`, and the processes are `there`. It plays their nodes."""
-
-    def __init__(self, folder, stack, here, there):
-        self.folder, self.stack, self.here, self.there = folder, stack, here, there
-        self.service = InferenceService(here.dispatcher, time.monotonic)
-        self.channels, self.printed, self.routes = ProcessChannels(), [], {}
-        self.channels.log_of = lambda *_: self.printed.extend
-        super().__init__(stack, here, there)
-
-    async def start(self, version=1, route="/predict", toml="", **fields):
-        folder = self.folder / f"v{version}"
-        folder.mkdir(exist_ok=True)
-        shutil.copy(Path(__file__).with_name("served_app.py"), folder)
-        (folder / "model.toml").write_text(toml)
-        entry = {"entry": "served_app.py", "api": "", "launch": Launch("served_app:app", route)}
-        (folder / ENTRY).write_bytes(msgspec.json.encode(entry))
-        self.runner = await ChildFactory(Sandboxes(str(self.folder / str(time.time_ns()))), channels=self.channels)()
-        self.stack.push_async_callback(self.runner.close)
-        loaded = await self.runner.load(Load(str(folder), "web", 1), ProcessRole("m", version), timeout_s=30)
-        *_, self.channel = self.channels
-        self.routes[version] = ModelRoute(
-            model="m", version=version, state="deployed", signature=loaded.signature, holders=("n2",)
-        )
-        first, *others = self.routes.values()
-        for gateway in (self.here, self.there):
-            gateway.dispatcher.change_routes([replace(first, others=tuple(others), **fields)], [])
-        self.there.dispatcher.open(self.channel.number, ("m", version), Packets(self.channel.gateways.dup()))
-
-    def post(self, path, body=b"", headers=()):
-        client = Client(self.service, body)
-        client.submit(WebRequest("POST", path.encode(), headers=list(headers)))
-        return client
-
-    async def notes(self, once=lambda notes: True):
-        async with asyncio.timeout(20):
-            while not once(notes := json.loads((await self.post("/notes")).body)):
-                pass
-        return notes
-
-
-@asynccontextmanager
-async def served(folder, way="local", **settings):
-    async with world() as here, world() as there, AsyncExitStack() as stack:
-        site = Site(folder, stack, here, here if way == "local" else there)
-        await site.start(**settings)
-        if way == "link":
-            await invite(here, there)
-            await until(lambda: has_replica(here))
-        yield site
 
 
 @every_way
@@ -325,13 +231,6 @@ async def test_responses_that_are_read_in_groups_all_arrive_and_so_does_a_death(
         assert [int((await one).body) for one in others] == list(range(20))
         os.kill(site.runner.pid, signal.SIGKILL)
         assert type((await cut).error) is AppLost
-
-
-def send_row(site, value):
-    row = Request()
-    row.content = Body(b"[%b]" % value, "json")
-    site.here.dispatcher.submit(row)
-    return row
 
 
 @every_way
