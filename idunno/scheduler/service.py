@@ -35,6 +35,7 @@ from idunno.scheduler.handlers.stats import StatsCalls
 from idunno.scheduler.handlers.workers import WorkerCalls
 from idunno.scheduler.leader.leader import SchedulerLeader
 from idunno.scheduler.leader.long_polls import Waiters
+from idunno.scheduler.state.sleep import SleepState, sleep_states
 from idunno.scheduler.state.views import Work, job_waits_for
 from idunno.wire.calls import Registrar
 
@@ -97,6 +98,10 @@ class SchedulerService:
         if self._converter is not None:
             await self._converter.stop()
         await self._stop_tasks.ended()
+
+    def sleep_states(self) -> dict[str, SleepState]:
+        """By model; empty unless this node leads."""
+        return {} if self._leading is None else sleep_states(self._cluster.machine, self._leading.dispatch.sleepers)
 
     def follow(self, index: Index, effect: Effect) -> None:
         """For coordinator.applier.Applier.subscribe."""

@@ -78,6 +78,7 @@ class ModelWorker(msgspec.Struct, AsDataclass, frozen=True):
     state: str  # assigned | ready | failed | away
     error: str = ""
     loaded: bool = False  # a ready worker that has not loaded the model does so for its next task
+    asleep: bool = False  # it has said that the model sleeps there
 
 
 class ReplicaInfo(msgspec.Struct, AsDataclass, frozen=True):
@@ -116,6 +117,11 @@ class ModelInfo(msgspec.Struct, AsDataclass, frozen=True):
     rolling: bool = False  # it serves, and replicas are still starting or being replaced
     causes_outage: bool = False  # it has stopped the only replica of the serving version
     stopped: bool = False  # until `idunno start`; `state` is "undeployed" meanwhile
+    sleep_after_s: int = 0  # it sleeps when it has been idle for so long; 0: never
+    # Only the scheduler knows these, from the polls of workers.
+    asleep: bool = False  # all its ready workers have said so; `state` stays "deployed"
+    wake_s: float = 0.0  # how long its last start took; 0: not known
+    why_awake: str = ""  # why it does not sleep although it is idle
 
 
 def outage_in_words(seconds: float) -> str:

@@ -2,7 +2,13 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
+
+from idunno.base.structs import AsDataclass
+from idunno.scheduler.api.calls import ByModel
+from idunno.wire.calls import Method, Role
 
 
 class ProcessEnd(msgspec.Struct, frozen=True):
@@ -14,3 +20,19 @@ class ProcessEnd(msgspec.Struct, frozen=True):
     reason: str  # for users; it has none of the process's output
     ago_s: float
     had_state: bool = False  # it was its app's only process in the cluster
+
+
+class EndedProcess(ProcessEnd, AsDataclass, frozen=True, kw_only=True):
+    """The end of one process, with its node."""
+
+    node: str  # name
+
+
+class ProcessEnds(msgspec.Struct, AsDataclass, frozen=True):
+    """Why the last processes of a deployment have ended. A node forgets that when it restarts."""
+
+    ends: list[EndedProcess] = []  # the newest first
+    unknown: list[str] = []  # the nodes that are down, slow or of an earlier release
+
+
+PROCESS_ENDS: Final = Method("model.process-ends", ByModel, ProcessEnds, Role.READER)

@@ -1,4 +1,4 @@
-# The RPCs for the workers' progress in setting a model up, and for restarting it.
+# The RPCs for the workers' progress in setting a model up, and for restarting or loading it.
 from __future__ import annotations
 
 from typing import Final
@@ -26,6 +26,13 @@ class Restarted(msgspec.Struct, frozen=True):
     nodes: list[str]
 
 
+class LoadProgress(msgspec.Struct, frozen=True):
+    waits_for: str = ""  # "": a worker has a process of the serving version
+
+
+TRY_LOAD: Final = Method("model.try-load", ByModel, LoadProgress, Role.USER)
+"""Loads the model on one worker. It responds within seconds, and the load goes on. Raises
+ModelFailed."""
 RESTART_S: Final = 3_600.0  # all processes load one after another
 RESTART: Final = Method("model.restart", ByModel, Restarted, Role.USER)
 SETUP: Final = Method("model.setup", AskSetup, Setup, Role.READER)

@@ -82,6 +82,7 @@ from idunno.scheduler.core.placement.replica_goals import checked_replicas, next
 from idunno.scheduler.handlers.base import Handlers
 from idunno.scheduler.state import gpu_room
 from idunno.scheduler.state.kinds import check_kind
+from idunno.scheduler.state.sleep import with_sleep
 from idunno.scheduler.state.views import awaited_info, model_info, versions_that_can_serve
 from idunno.wire.calls import HEADER_BYTES_MAX, Actor, Call, Empty, Registrar, Role, left_s
 
@@ -104,6 +105,10 @@ LATER_FIELDS: Final = (
     "causes_outage",
     "rolling",
     "stopped",
+    "sleep_after_s",
+    "asleep",
+    "wake_s",
+    "why_awake",
 )
 """Of ModelInfo. Clients of earlier releases do not send them back."""
 RESERVE_ATTEMPTS: Final = 5
@@ -328,8 +333,8 @@ class ModelCalls(Handlers):
         record = machine.registry.get(request.model)
         machine.roster.require_version(SINCE[SetStopped], "stopping or starting a model")
         assign: tuple[NodeId, ...] = ()
-        if record.configured.is_stopped and not request.stopped:
-            await self._check_fit(request.model, f"{request.model} stays stopped", record, timeout_s)
+        if record.unloaded_by and not request.stopped:
+            await self._check_fit(request.model, f"{request.model} is not started", record, timeout_s)
             assign = self._first_workers(record, deployer_of(record))
         command = SetStopped(request.model, request.stopped, assign)
         await self._cluster.propose(command, actor=call.actor, request=request.request, timeout_s=timeout_s)
@@ -357,6 +362,8 @@ class ModelCalls(Handlers):
     async def get(self, call: Call[GetModel]) -> ModelInfo:
         request = call.request
         machine = await self._cluster.read(left_s(call))
+        if request.seen is None and machine.registry.get(request.model).configured.sleep_after:
+            return await self._at_leader(GET_MODEL, self._get_with_sleep, call)
         end_s = asyncio.get_running_loop().time() + min(request.wait_s, self._config.poll_max_s, left_s(call))
         while True:
             if request.seen is None:
@@ -370,6 +377,11 @@ class ModelCalls(Handlers):
             )
             if changed or not await self._waiters.wait(f"model {request.model}", left):
                 return info
+
+    async def _get_with_sleep(self, call: Call[GetModel], timeout_s: float) -> ModelInfo:
+        machine, sleepers = self._cluster.machine, self._require_leader().dispatch.sleepers
+        record = machine.registry.get(call.request.model)
+        return with_sleep(model_info(machine, record), machine, record, sleepers)
 
     async def models(self, call: Call[ListModels]) -> Models:
         after = call.request.after
@@ -394,6 +406,7 @@ class ModelCalls(Handlers):
             on = {machine.roster.name(node) for node in leading.dispatch.switching.loaded_on(record.model)}
             workers = [msgspec.structs.replace(one, loaded=True) if one.node in on else one for one in info.workers]
             info = msgspec.structs.replace(info, workers=workers)
+            info = with_sleep(info, machine, record, leading.dispatch.sleepers)
         if not excluded:
             return info
         reasons = [info.reason] if info.reason else []

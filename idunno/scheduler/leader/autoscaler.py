@@ -25,6 +25,8 @@ INTERVAL_MS: Final = 1_000
 
 def _minimum(record: ModelRecord) -> int:
     """The workers that keep it loaded. An app's only process may hold state, or work by itself."""
+    if record.configured.sleep_after:
+        return 0
     if record.needs.gpus:
         return sum(worker.state == "ready" for worker in record.workers)
     return 1 if has_one_process(record) else counts_of(record).minimum
@@ -51,7 +53,7 @@ class Autoscaler:
         self._serving[model] = record.version
         if any(_minimum(one) for one in registry.versions(model)):
             self._with_minimum.add(model)
-        if before is not None and before != record.version:
+        if before is not None and before != record.version and not record.configured.sleep_after:
             self._dispatch.kept.transfer((model, before), (model, record.version))
             self._changed_ms[model, record.version] = self._now_ms()
 
@@ -123,6 +125,7 @@ class Autoscaler:
             move_targets=targets.intersection(self._holders.candidates(record, deployer_of(record))) - tried,
             is_confined=bool(record.needs),
             has_one_process=has_one_process(record) or bool(record.needs.gpus),
+            sleep_after_ms=record.configured.sleep_after * 1000,
         )
 
     def _apply(self, change: Change, now_ms: int) -> None:

@@ -81,7 +81,9 @@ class SchedulerLeader:
         # What the next turn of the loop must check. `_check` does it once for all changes of this
         # turn.
         self._presence_due = self._changes_due = True
-        self.assigned = Assigned(cluster.machine.registry.all_versions(), self._rank, self._replicas_of)
+        self.assigned = Assigned(
+            cluster.machine.registry.all_versions(), self._rank, self._replicas_of, self._pending_of
+        )
         self.proposals = Proposals(cluster, me, self.decisions, timeout_s=config.propose_s)
         self.holders = ModelHolders(
             cluster,
@@ -138,6 +140,7 @@ class SchedulerLeader:
         else:
             self.dispatch.queues.drop_model(model)
             self.dispatch.switching.drop_model(model)
+            self.dispatch.sleepers.drop_model(model)
             self.counts.drop_model(model)
         self.assigned.changed(model, self._cluster.machine.registry.versions(model))
         self.holders.model_changed(model)
@@ -301,6 +304,10 @@ class SchedulerLeader:
 
     def _replicas_of(self, model: str) -> tuple[Replica, ...]:
         return self._cluster.machine.registry.replicas(model)
+
+    def _pending_of(self, model: str) -> int:
+        pending = self._cluster.machine.registry.pending(model)
+        return 0 if pending is None else pending.version
 
     def _name(self, node: NodeId) -> str:
         return self._cluster.machine.roster.name(node)

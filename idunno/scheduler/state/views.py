@@ -98,6 +98,7 @@ def model_info(machine: ClusterStateMachine, record: ModelRecord) -> ModelInfo:
         rolling=gpu_room.is_rolling(machine, record),
         causes_outage=gpu_room.causes_outage(machine, record),
         stopped=record.configured.is_stopped,
+        sleep_after_s=record.configured.sleep_after,
     )
 
 

@@ -84,6 +84,8 @@ class SecondSampler:
         host = self._context.host((run.lease.model, run.lease.model_version))
         if host is None or host.restarts.settings.has_effects or host.restarts.settings.volumes:
             return False
+        if self._runs.coordinator.machine.configs.of(run.lease.model).sleep_after:  # it would wake the other worker
+            return False
         if run.spec.dry_run or run.spec.per_file or run.has_media_column or run.lease.pipeline is not None:
             return False
         return run.can_copy and run.signature is not None and run.signature.batching.whole

@@ -14,7 +14,8 @@
 #         every awaited worker has reported its tasks, for GRACE_MS at most. Leasing a task twice is
 #         harmless (a second completion changes nothing), but wasteful.
 # Rule 5: A task that waits at a worker for SLOW_MS, behind a slow one or for memory, is reclaimed
-#         if another worker is idle. That ends no attempt.
+#         if another worker is idle. That ends no attempt. A task that waits for a sleeping version
+#         to wake goes only to a worker that has it loaded.
 from __future__ import annotations
 
 from collections import Counter
@@ -26,7 +27,7 @@ from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.commands import FailAttempt
 from idunno.coordinator.state_machine.schema.records import Cut
 from idunno.scheduler.core.common.decisions import Decisions
-from idunno.scheduler.core.common.messages import Held, Poll, Share
+from idunno.scheduler.core.common.messages import Held, Key, Poll, Share
 from idunno.scheduler.core.dispatch.backup_tasks import SLOW_MS, BackupTasks
 from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE
 from idunno.scheduler.core.dispatch.health import Health
@@ -34,6 +35,7 @@ from idunno.scheduler.core.dispatch.leases import Lease, Output, PollResult, Wor
 from idunno.scheduler.core.dispatch.model_turns import ModelSwitching
 from idunno.scheduler.core.dispatch.poison_rows import PoisonRows
 from idunno.scheduler.core.dispatch.queues import PLAN, History, JobHead, Pick, Queues, Ready
+from idunno.scheduler.core.dispatch.sleepers import Sleepers, backlog_ms
 from idunno.scheduler.core.dispatch.split_progress import SplitProgress
 from idunno.scheduler.core.dispatch.verdicts import Verdicts
 from idunno.scheduler.core.placement.gpu_budget import NO_GPUS, GpuBudget
@@ -62,6 +64,7 @@ class Dispatch:
         self.gpus = gpus
         self.switching = ModelSwitching(self.queues.clock, self.queues.ready_of_model, ready.file_bytes, gpus)
         self.kept = KeptModels(self.switching.need, self.switching.memory, gpus)
+        self.sleepers = Sleepers()
         self._ready = ready
         self.workers: dict[NodeId, Worker] = {}
         self.leases: dict[tuple[str, int], Lease] = {}
@@ -187,6 +190,7 @@ class Dispatch:
             self.kept.adopt(polled.node, polled.kept)
         worker.polled_ms, worker.slots, worker.name = now_ms, max(1, slots), name
         self.health.on_poll(polled.node, polled.boot)
+        self.sleepers.on_poll(polled.node, polled.sleepers)
         ready: dict[str, set[int]] = {}
         for model, version in polled.ready:
             ready.setdefault(model, set()).add(version)
@@ -222,6 +226,7 @@ class Dispatch:
         outputs: list[Output] = []
         self.switching.lost(node)
         self.kept.lost(node)
+        self.sleepers.lost(node)
         if worker is not None:
             self._set_models(worker, {})
             # If the worker is alive after all, its poll must not wait on, because this scheduler
@@ -353,7 +358,12 @@ class Dispatch:
                 # A busy worker must not prefetch tasks that another worker could start now.
                 continue
 
-            only_failed = only_retries or self.kept.defers_tasks(worker.node, (model, max(versions)), holders)
+            key = model, max(versions)
+            only_failed = (
+                only_retries
+                or self.kept.defers_tasks(worker.node, key, holders)
+                or self._stays_asleep(worker.node, key, now_ms)
+            )
 
             def may_retry(history: History, model: str = model) -> bool:
                 holders = self._holders_of(model, history)
@@ -395,6 +405,19 @@ class Dispatch:
 
     def _key(self, head: JobHead) -> tuple[str, int]:
         return head.model, self._ready.version(head.model, head.version)
+
+    def _stays_asleep(self, node: NodeId, key: Key, now_ms: int) -> bool:
+        """Whether the worker leaves the version's tasks to those that it has woken already."""
+        model = key[0]
+        if not self.sleepers.is_asleep(node, key) or self.switching.has(node, model):
+            return False
+        awake = [self.workers[one] for one in self.switching.loaded_on(model) if one not in self.paused]
+        left_ms = backlog_ms(awake, model, self.queues.ready_of_model(model), self.switching.query_us(*key), now_ms)
+        return left_ms is not None and left_ms <= self.sleepers.wake_ms(key)
+
+    def _is_waking(self, node: NodeId, key: Key) -> bool:
+        report = self.sleepers.report(node, key)
+        return report is not None and not report.is_asleep and key not in self.workers[node].query_us
 
     def _idle_can_take_all(self, model: str) -> bool:
         """Whether other workers can start all ready tasks of the model now."""
@@ -500,6 +523,7 @@ class Dispatch:
             return False
         model, version = self._key(lease.head)
         is_worth_a_load = lease.queued_ms >= SLOW_MS + (self.switching.load_ms(model, version) or SILENT_MS)
+        is_worth_a_load &= not self._is_waking(lease.node, (model, version))
         now_ms = self.workers[lease.node].polled_ms
         able = (one for one in self.backups.idle_workers() if version in one.ready.get(model, ()))
         near = (one for one in able if is_worth_a_load or self.switching.has(one.node, model))

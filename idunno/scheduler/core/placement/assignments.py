@@ -40,8 +40,8 @@ class _Entry(msgspec.Struct, frozen=True):
     size: int  # bytes of `assignment` in a response
     bare_size: int  # the same without its files
     # Model, version, and since when a report of the worker is awaited; negative while others load
-    # first. Then whether it has one process, and its replicas on GPUs.
-    mark: tuple[str, int, int, bool, tuple[Slot, ...]]
+    # first. Then whether it has one process, and its replicas on GPUs. Then `_later_mark`.
+    mark: tuple[object, ...]
 
 
 class Rank(NamedTuple):
@@ -62,10 +62,12 @@ class Assigned:
         versions: Iterable[ModelRecord],
         rank: Callable[[NodeId, str, int], Rank] | None = None,
         replicas: Callable[[str], Sequence[Replica]] = lambda model: (),
+        pending: Callable[[str], int] = lambda model: 0,
     ) -> None:
         """`versions`: those of one model stand together. `rank`: returns how well a worker can load
-        that version of a model now. None: all alike."""
-        self._rank, self._replicas = rank, replicas
+        that version of a model now. None: all alike. `pending`: returns the version that is to
+        replace the serving one, or 0."""
+        self._rank, self._replicas, self._pending = rank, replicas, pending
         self._entries: dict[NodeId, dict[Key, _Entry]] = {}
         self._workers: dict[str, list[tuple[NodeId, Key]]] = {}  # the workers of each model
         # What `of` returns, until it changes.
@@ -75,13 +77,15 @@ class Assigned:
 
     def changed(self, model: str, versions: Iterable[ModelRecord]) -> None:
         """Record the present versions of the model. The one that serves comes first."""
-        now = {
-            (node, (model, record.version)): entry
-            for index, record in enumerate(versions)
-            for node, entry in _entries(
-                record, self._may_load(record), self._replicas(model), serves=index == 0
-            ).items()
-        }
+        records, pending = list(versions), self._pending(model)
+        now: dict[tuple[NodeId, Key], _Entry] = {}
+        for record in records:
+            serving = records[0]
+            is_untried = record is not serving and all(worker.state != "ready" for worker in record.workers)
+            replaces = serving.version if record.version == pending else 0
+            assignment = assignment_of(record, is_untried=is_untried, replaces=replaces)
+            for node, entry in _entries(record, assignment, self._may_load(record), self._replicas(model)).items():
+                now[node, (model, record.version)] = entry
         for node, key in self._workers.pop(model, ()):
             if (node, key) not in now:
                 del self._entries[node][key]
@@ -141,7 +145,7 @@ def _within_limit(entries: list[_Entry]) -> list[Assignment]:
     return result
 
 
-def assignment_of(record: ModelRecord, *, is_untried: bool = False) -> Assignment:
+def assignment_of(record: ModelRecord, *, is_untried: bool = False, replaces: int = 0) -> Assignment:
     return Assignment(
         record.model,
         record.version,
@@ -157,20 +161,27 @@ def assignment_of(record: ModelRecord, *, is_untried: bool = False) -> Assignmen
         has_one_process=has_one_process(record),
         has_settings=record.configured.has_settings,
         has_volume=record.configured.has_volume,
+        sleep_after_s=record.configured.sleep_after,
+        replaces=replaces,
     )
 
 
+def _later_mark(assignment: Assignment) -> tuple[int, ...]:
+    """Empty for an assignment that 0.7.0 can express, so that its leaders compute the same hash."""
+    mark = assignment.sleep_after_s, assignment.replaces
+    return mark if any(mark) else ()
+
+
 def _entries(
-    record: ModelRecord, may_load: Collection[NodeId], replicas: Sequence[Replica], *, serves: bool
+    record: ModelRecord, assignment: Assignment, may_load: Collection[NodeId], replicas: Sequence[Replica]
 ) -> dict[NodeId, _Entry]:
-    is_untried = not serves and all(worker.state != "ready" for worker in record.workers)
-    assignment = assignment_of(record, is_untried=is_untried)
     bare = msgspec.structs.replace(assignment, files=[])
     size, bare_size = len(msgspec.msgpack.encode(assignment)), len(msgspec.msgpack.encode(bare))
     later = msgspec.structs.replace(assignment, load=False)
 
     def entry(sent: Assignment, since_ms: int) -> _Entry:
-        return _Entry(sent, size, bare_size, (record.model, record.version, since_ms, sent.has_one_process, ()))
+        mark = record.model, record.version, since_ms, sent.has_one_process, (), *_later_mark(sent)
+        return _Entry(sent, size, bare_size, mark)
 
     ready = entry(msgspec.structs.replace(assignment, is_reported=True), 0)
     entries: dict[NodeId, _Entry] = {}
@@ -197,4 +208,4 @@ def _entries(
 def _with_slots(entry: _Entry, replicas: Sequence[Replica], node: NodeId) -> _Entry:
     slots = tuple(Slot(one.number, one.cards, one.may_restart) for one in replicas if one.node == node)
     assignment, more = msgspec.structs.replace(entry.assignment, slots=slots), len(msgspec.msgpack.encode(slots))
-    return _Entry(assignment, entry.size + more, entry.bare_size + more, (*entry.mark[:4], slots))
+    return _Entry(assignment, entry.size + more, entry.bare_size + more, (*entry.mark[:4], slots, *entry.mark[5:]))

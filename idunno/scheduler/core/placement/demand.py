@@ -28,6 +28,7 @@ class Use(NamedTuple):
     forwarded: float = 0.0  # rows a second that go to other nodes
     is_steady: bool = False  # it had requests in both of the last two seconds
     processes_max: int = 1  # that would fill the cores
+    last_ms: int = 0  # when it last had requests
 
 
 class _Report(NamedTuple):
@@ -91,4 +92,5 @@ def _use(reports: list[_Report], now_ms: int) -> Use:
         forwarded=passed / 2,
         is_steady=len(recent) == 2,
         processes_max=reports[-1].processes_max,
+        last_ms=reports[-1].at_ms,
     )

@@ -18,6 +18,8 @@
 # Rule 7: A version that is confined to some nodes comes first there, before any that has room on
 #         another node. Memory on a GPU is a second budget, under the same rules.
 # Rule 8: A minimum is kept in different zones where there is room. No move worsens the spread.
+# Rule 9: A version that may sleep is kept only for its requests, and first where they have woken
+#         it. The queue of that wake is no reason for more processes.
 from __future__ import annotations
 
 import math
@@ -76,6 +78,7 @@ class Version(msgspec.Struct, frozen=True, kw_only=True):
     move_targets: Set[NodeId] = frozenset()
     is_confined: bool = False  # by what it requires of nodes
     has_one_process: bool = False  # a move would lose its state
+    sleep_after_ms: int = 0  # 0: it never sleeps
 
     @property
     def has_requests(self) -> bool:
@@ -130,6 +133,8 @@ def place(state: State, now_ms: int) -> list[Change]:
     plan = _Plan(state, now_ms)
     for version in state.versions:
         plan.drop_lost(version)
+        if version.sleep_after_ms and now_ms >= state.began_ms + RECENT_MS:
+            plan.let_sleep(version)
     neediest_first = sorted(state.versions, key=lambda one: (len(one.kept) / one.weight, one.key))
     for version in sorted(neediest_first, key=lambda one: len(one.holders) if one.is_confined else math.inf):
         plan.restore_minimum(version)
@@ -172,6 +177,13 @@ class _Plan:
             del self._kept[version.key][node]
             self.keeps[version.key, node] = Keep(version.key, node, 0, "it gets no requests there any more")
 
+    def let_sleep(self, version: Version) -> None:
+        """A worker ends no process that is kept, so this comes just before it would."""
+        quiet_max_ms = max(RECENT_MS, version.sleep_after_ms - RECENT_MS)
+        if all(self._now_ms >= use.last_ms + quiet_max_ms for use in version.use.values()):
+            for node in sorted(self._kept[version.key]):
+                self._keep(version, node, 0, "it has no requests, and sleeps when it is idle")
+
     def restore_minimum(self, version: Version) -> None:
         kept = self._kept[version.key]
         candidates = spread(self._candidates(version), self._zone, kept) if len(kept) < version.workers_min else []
@@ -192,7 +204,7 @@ class _Plan:
 
     def add_processes(self, version: Version) -> None:
         kept = self._kept[version.key]
-        for node in self._overloaded(version):
+        for node in () if self._has_just_woken(version) else self._overloaded(version):
             use, have = version.use[node], kept.get(node, 1)
             used = round(sum(self._cores_needed(one, node) for one in self._others_on(version, node)))
             slots = max(self._workers[node].slots - used, self._slot_share(version, node))
@@ -209,6 +221,8 @@ class _Plan:
         else:
             return
         candidates = self._candidates(version)
+        if version.sleep_after_ms and not kept:
+            candidates = [node for node in candidates if version.key in self._workers[node].loaded]
         for node in sorted(candidates, key=lambda node: not self._has_room(version, node)):
             if self._claim(version, node):
                 self._keep(version, node, 1, why)
@@ -283,6 +297,12 @@ class _Plan:
             kept[node] = processes
         self.keeps[version.key, node] = Keep(version.key, node, processes, why, yields)
         self.changed.add(version.key)
+
+    def _has_just_woken(self, version: Version) -> bool:
+        """Whether its requests have not yet lasted for as long as another process would load."""
+        processes = sum(self._kept[version.key].values())
+        is_new = not processes or (processes == 1 and version.is_settling(self._now_ms))
+        return bool(version.sleep_after_ms) and is_new
 
     def _overloaded(self, version: Version) -> list[NodeId]:
         """The workers on which the version has too few processes."""

@@ -3,8 +3,10 @@ others."""
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from idunno.base.ids import NodeId
-from idunno.coordinator.state_machine.schema.records import ModelRecord, WorkerRecord
+from idunno.coordinator.state_machine.schema.records import Configured, ModelRecord, WorkerRecord
 from idunno.scheduler.core.placement.assignments import Assigned, Rank
 
 
@@ -70,3 +72,27 @@ def test_a_version_that_is_to_replace_another_is_untried_until_a_worker_is_ready
     for first, untried in (("assigned", [1]), ("failed", [1]), ("ready", [])):
         told = Assigned([record(2, "assigned"), record(1, first)]).of(NodeId("b"))[1]
         assert [one.version for one in told if one.is_untried] == untried
+
+
+def held(version):
+    workers = WorkerRecord(NodeId("a"), "ready", 7), WorkerRecord(NodeId("b"), "assigned", 7)
+    return ModelRecord("m", version, "ann", "onnx", (), 0, 0, 1000, 0, 0, "deployed", 7, "r", workers)
+
+
+def test_only_the_pending_version_replaces_the_serving_one_and_its_workers_hear_of_each_change() -> None:
+    for node in map(NodeId, "ab"):
+        records = [held(2), held(1), held(3)]
+        told = [Assigned(records, pending=lambda _, at=version: at).of(node) for version in (0, 1, 3)]
+        assert [[one.replaces for one in sent] for _, sent in told] == [[0, 0, 0], [2, 0, 0], [0, 0, 2]]
+        assert len({mark for mark, _ in told}) == 3
+
+
+def test_the_mark_follows_sleep_after_and_is_that_of_the_last_release_without_it() -> None:
+    assigned, told = Assigned([]), []
+    for seconds in (0, 60, 900, 0):
+        assigned.changed("m", [replace(held(1), configured=Configured(sleep_after=seconds))])
+        mark, [assignment] = assigned.of(NodeId("a"))
+        assert assignment.sleep_after_s == seconds
+        told.append(mark)
+    assert len(set(told)) == 3
+    assert told[0] == told[3] == 119_660_978_710_484
