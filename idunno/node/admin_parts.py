@@ -98,6 +98,7 @@ class AdminParts(Parts):
                 gpus,
                 task_times=self.agent.task_times,
                 usage=self.agent.model_usage,
+                sleep=self.scheduler.sleep_states,
                 blocks=self.blocks.__len__,
                 gossip=lambda: self.membership.counters,
                 hosts_of=self.domain_hosts.of_models,

@@ -34,6 +34,7 @@ from idunno.features.datasets.service import DatasetService
 from idunno.features.durable.service import DurableRequests
 from idunno.features.execution.service import serve_parts
 from idunno.features.gpus.service.uses import DeviceUses
+from idunno.features.life_cycle.service import serve_process_ends
 from idunno.features.locations.service.service import LocationService
 from idunno.features.model_logs.service.service import ModelLogService
 from idunno.features.notebook.service import ExampleService
@@ -295,6 +296,7 @@ class Parts:
         replays = ReplayService(self.context)
         StopService(self.context)
         serve_parts(self.context, lambda *key: self.agent.thread_tuner.choice(*key))
+        serve_process_ends(self.context, lambda model: self.agent.process_ends(model))
         self._make_datasets(stored)
         self.secret_keys = KeyRing(self.context)
         secrets = SecretService(self.context, self.secret_keys, lambda *key: self.agent.host(*key))

@@ -133,14 +133,17 @@ def _gpus(node, models, *, is_known):
 
 
 def _model(at, mark, alive, now):
-    has_failed = at % 100 == 17
-    workers = [] if has_failed else list(dict.fromkeys(alive[(at + step) % len(alive)] for step in range(3)))
-    state = "failed" if has_failed else "deployed"
+    has_failed, is_stopped = at % 100 == 17, at == 8
+    workers = (
+        [] if has_failed or is_stopped else list(dict.fromkeys(alive[(at + step) % len(alive)] for step in range(3)))
+    )
+    state = "failed" if has_failed else "undeployed" if is_stopped else "deployed"
+    why = f"no worker could set it up{mark}" if has_failed or mark else ""
     return s.ModelRow(
         model=(["digits", "iris", "topic"][at] if at < 3 else f"model-{at}") + mark,
         version=2,
         state=state,
-        why=f"no worker could set it up{mark}" if has_failed or mark else "",
+        why="ana has stopped it: `idunno start model-8` starts it" if is_stopped else why,
         owner="ana",
         runtime="web" if at == 7 else "onnx",
         hosts=[
@@ -162,6 +165,11 @@ def _model(at, mark, alive, now):
         rollback_to=1,
         takes_images=at == 0,
         differs=f"petal length{mark}" if at == 1 else "",
+        stopped=is_stopped,
+        sleep_after_s=900 * (at in (2, 7)),
+        asleep=at == 7,
+        wake_s=3.0 * (at == 7),
+        why_awake=f"it has data outside a volume{mark}" if at == 2 else "",
     )
 
 

@@ -32,7 +32,7 @@ class StandIn(ThreadingHTTPServer):
     def __init__(self, scene: str = "calm") -> None:
         super().__init__(("127.0.0.1", 0), Handler)
         self.url, self.scene = f"http://127.0.0.1:{self.server_port}", SCENES[scene]
-        self.posted = []
+        self.posted, self.posted_to = [], []
         self.is_gone = threading.Event()
 
 
@@ -74,6 +74,7 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_POST(self):
         self.server.posted.append(self.rfile.read(int(self.headers["Content-Length"])))
+        self.server.posted_to.append(self.path)
         if self.path == "/api/chat":
             return self.chat(b"break" in self.server.posted[-1])
         best = [{"label": f"cat{self.server.scene.mark}", "score": 0.9}, {"label": "dog", "score": 0.1}]

@@ -67,7 +67,8 @@ def test_an_incident_is_handled_in_the_dashboard(page, tmp_path):
 
             for role in ("user", "reader"):
                 key = {"Authorization": f"Bearer {client.new_http_key(f'other-{role}', role=role).token}"}
-                for path, body in (("restart/score", b""), ("rollback/score?to=1", b""), ("models/score/log", None)):
+                changes = ("restart/score", "rollback/score?to=1", "stop/score", "start/score")
+                for path, body in (*((path, b"") for path in changes), ("models/score/log", None)):
                     assert ask(address, f"/api/{path}", key, body).status == 403, (role, path)
 
             page.open(link)

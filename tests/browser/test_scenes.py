@@ -38,6 +38,25 @@ def test_with_two_nodes_dead_it_advises_their_restart_and_not_their_removal(page
     assert "idunno remove" not in page.text("main")  # users copy commands without reading
 
 
+def test_it_shows_what_sleeps_or_is_stopped_and_asks_before_a_stop(page, node):
+    show(page, node, "hundred")
+    page.shows("asleep, wakes in 3.0 s", ".apps")
+    for model, text in (("topic", "data outside a volume"), ("model-7", "15 min")):
+        page.open(f"{node.url}/?{model}#/models/{model}", "aside .sleep")
+        page.shows(text, "aside .sleep")
+    page.click("[name=stop]")
+    page.shows("Stop model-7?", "dialog[open]")
+    assert node.posted_to == []
+    page.click("dialog .main")
+    page.shows("Stopped", "aside [role=status]")
+    page.open(f"{node.url}/?stopped#/models/model-8", "[name=start]")
+    page.shows("stopped", "aside .state")
+    assert "failing" not in page.text(".title")
+    page.click("[name=start]")
+    page.shows("Started", "aside [role=status]")
+    assert [path.rstrip("?") for path in node.posted_to] == ["/api/stop/model-7", "/api/start/model-8"]
+
+
 @pytest.mark.lengthy
 def test_each_view_of_each_scene_fits_a_desk_and_a_phone(page, node):
     headings = {}

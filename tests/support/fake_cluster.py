@@ -25,6 +25,7 @@ from idunno.grep import messages as grep
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api import applications, canary
 from idunno.scheduler.api import calls as scheduler
+from idunno.scheduler.api.processes import PROCESS_ENDS, ProcessEnds
 from idunno.sdfs.core import api as sdfs
 from idunno.wire.calls import Actor, Call, Empty, Method, Peer, Role, pack
 from idunno.wire.rpc import LocalCaller, Server
@@ -442,6 +443,7 @@ HANDLERS: list[tuple[Method[Any, Any], Callable[[World, Any], Any]]] = [
     (scheduler.UNDEPLOY, lambda world, call: Empty()),
     (scheduler.ROLLBACK, _rollback),
     (scheduler.VERSIONS, _model_versions),
+    (PROCESS_ENDS, lambda world, call: ProcessEnds()),
     (scheduler.BATCH_SIZE, lambda world, call: model(call.request.model)),
     (scheduler.SUBMIT, _submit),
     (scheduler.SUBMIT_WITH_OPTIONS, _submit),

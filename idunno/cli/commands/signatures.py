@@ -19,7 +19,7 @@ from idunno.cli.common.running import result, work
 from idunno.cli.common.web_urls import web_urls
 from idunno.client.api import Cluster
 from idunno.client.fetching.stored import has_fetched, index_of
-from idunno.client.serving.signatures import HOW_TO_MERGE, ModelSignature, could_merge, parts_of
+from idunno.client.serving.signatures import HOW_TO_MERGE, ModelSignature, could_merge, known_process_ends, parts_of
 from idunno.client.serving.stored import container_of
 from idunno.features.accuracy import cli as accuracy
 from idunno.features.canary import cli as canary
@@ -30,6 +30,7 @@ from idunno.features.drift import cli as drift
 from idunno.features.execution import cli as hints
 from idunno.features.execution.api import ModelParts
 from idunno.features.gpus.core.findings import described
+from idunno.features.life_cycle import cli as life_cycle
 from idunno.features.refusals.client import command_advice, sandbox_warnings
 from idunno.features.replicas.client import HOW_TO_REPLICATE
 from idunno.models.batching import Mode
@@ -87,9 +88,9 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         parts = await parts_of(cluster, found) if found.in_place or may_run_code else ModelParts()
         fetched, fetched_json = await _fetched(cluster, found) if may_run_code else ([], {})
         warnings = await sandbox_warnings(cluster, found.model, found.version) if may_run_code else []
-        why = _why_not_serving(info)
+        why, ended = _why_not_serving(info), await known_process_ends(cluster, info)
         page = [
-            *_heading(found, why),
+            *_heading(found, info, why),
             *_page(found, mismatched, [*urls.links, *urls.advice], parts),
             *hints.lines(parts.hints),
             *_settings(found.model, settings),
@@ -97,6 +98,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
             *fetched,
             *_processes(app),
             *hints.thread_lines(parts.threads),
+            *life_cycle.end_lines(ended),
             *canary.lines(judged),
             *drift.lines(days),
             *accuracy.lines(scores),
@@ -110,6 +112,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         document |= {"sandbox_warnings": list(map(str, warnings))} if warnings else {}
         document |= urls.json_fields()
         document |= fetched_json
+        document |= life_cycle.json_fields(info) | {"process_ends": ended}
         document |= {"one_process": app.one_process, "threads": parts.threads} if app else {}
         document |= {"container": _container_json(container)} if container else {}
         document |= {"parts": parts.parts, "parts_complete": parts.is_complete, "hints": hints.documents(parts.hints)}
@@ -236,10 +239,11 @@ def _why_not_serving(info: ModelInfo) -> str:
     return "" if is_serving else info.reason
 
 
-def _heading(found: ModelSignature, why: str) -> Iterator[str]:
-    yield f"{found.model} version {found.version} ({found.kind}) is {render.model_state(found)}"
+def _heading(found: ModelSignature, info: ModelInfo, why: str) -> Iterator[str]:
+    yield f"{found.model} version {found.version} ({found.kind}) is {life_cycle.state(info)}"
     if why:
         yield f"  {why}"
+    yield from life_cycle.sleep_lines(info)
 
 
 def _page(found: ModelSignature, mismatched: list[str], urls: list[str], parts: ModelParts | None) -> Iterator[str]:

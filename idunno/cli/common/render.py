@@ -179,6 +179,13 @@ def model_state(model: ModelInfo | ModelSignature) -> str:
     return "loading" if model.loading else model.state
 
 
+def running_state(info: ModelInfo) -> str:
+    """`model_state`, unless the model is stopped or asleep."""
+    if info.stopped:
+        return "stopped"
+    return "asleep" if info.asleep else model_state(info)
+
+
 def model_memory(worker: WorkerRow) -> str:
     return f"{size(worker.memory_used)} of {size(worker.memory)}" if worker.memory else ""
 

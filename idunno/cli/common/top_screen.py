@@ -132,7 +132,7 @@ def _models(snapshot: Screen) -> _Section:
     rows = [
         [
             f"{model.model} v{model.version}",
-            render.model_state(model),
+            render.running_state(model),
             f"{rate.rate:,.1f}",
             f"{rate.waiting:,}",
             *_request_cells(requests.get(model.model) or ModelRequests(model.model)),

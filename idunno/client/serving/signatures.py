@@ -47,6 +47,7 @@ from idunno.scheduler.api.calls import (
     ReplicaInfo,
     gpus_in_words,
 )
+from idunno.scheduler.api.processes import PROCESS_ENDS, ProcessEnds
 
 HOW_TO_MERGE: Final = (
     "if each row's output depends on that row alone, `batch = true` in its model.toml lets requests share a call, "
@@ -111,6 +112,13 @@ class Signatures(Base):
             **msgspec.structs.asdict(msgspec.structs.replace(found, source=info.source or found.source)),
         )
 
+    async def process_ends(self, model: str) -> ProcessEnds:
+        """Return why the last processes of a model have ended, the newest first. Raises NotFound.
+
+        >>> [(end.node, end.reason) for end in (await cluster.process_ends("digits")).ends]
+        """
+        return await self._call(PROCESS_ENDS, ByModel(model))
+
     async def app_url(self, model: str) -> str:
         """Return a web app's HTTPS URL, without a final slash. It waits for a pending certificate.
 
@@ -173,6 +181,14 @@ async def parts_of(client: Base, found: ModelSignature) -> ModelParts:
         return await client._call(MODEL_PARTS, request)
     except Incompatible:
         return ModelParts(is_complete=False)
+
+
+async def known_process_ends(client: Signatures, info: ModelInfo) -> ProcessEnds:
+    """As `process_ends`, also through a node of an earlier release."""
+    try:
+        return await client.process_ends(info.model)
+    except Incompatible:
+        return ProcessEnds(unknown=[worker.node for worker in info.workers])
 
 
 async def takes_any_file(client: Base, info: ModelInfo, deadline: Deadline) -> bool:

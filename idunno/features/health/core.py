@@ -17,6 +17,7 @@ REPORTED_KINDS: Final = frozenset(
         "model-setup",
         "model-crashes",
         "model-settings",
+        "state-lost",
         "drift",
         "certificate",
         "system-limit",
@@ -53,6 +54,16 @@ def crashing_model(model: str, node: str) -> Attention:
     why = f"Its processes on {node} have crashed or were killed several times in the last minutes."
     command = f"idunno logs --model {model}"
     return Attention("soon", f"{model} crashes often", why, command, model=model, kind="model-crashes")
+
+
+def lost_state(model: str, reason: str, node: str) -> Attention:
+    title = f"{model} has lost its state for lack of memory"
+    why = (
+        f"Its only process, on {node}, was ended: {reason[:ERROR_CHARACTERS_MAX].rstrip('.')}. What it held in memory "
+        "or outside a volume is gone. Raise model_memory in node.toml, add a worker, or let idle apps sleep with "
+        f"`idunno config NAME --sleep-after 15m`. `idunno config {model} --volume PATH` keeps its files."
+    )
+    return Attention("soon", title, why, f"idunno models {model}", model=model, kind="state-lost")
 
 
 def outdated_settings(model: str, version: int, error: str, node: str) -> Attention:

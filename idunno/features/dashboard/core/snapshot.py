@@ -109,6 +109,11 @@ class ModelRow(msgspec.Struct, frozen=True, kw_only=True):
     takes_images: bool = msgspec.field(default=False, name="takes_pictures")
     differs: str = ""  # the columns that drifted on its newest day
     hosts: list[HostInfo] = []  # of a web app; without a domain, they have no URL
+    stopped: bool = False  # this and the rest: as in ModelInfo
+    sleep_after_s: int = 0
+    asleep: bool = False
+    wake_s: float = 0.0
+    why_awake: str = ""
 
 
 class ApplicationRow(msgspec.Struct, frozen=True):

@@ -38,12 +38,13 @@ export function span(seconds) {
 // A state is a shape and a word; colour only repeats it.
 const SHAPES = {
   active: ['●', 'good'], deployed: ['●', 'good'], running: ['▶', 'good'], success: ['✓', 'quiet'], kept: ['○', 'quiet'],
-  loading: ['◐', 'quiet'], starting: ['◐', 'quiet'], held: ['◐', 'warn'], suspicious: ['◐', 'warn'], differs: ['◐', 'warn'], degraded: ['◐', 'warn'], paused: ['○', 'quiet'], stopped: ['○', 'quiet'], left: ['○', 'quiet'], undeployed: ['○', 'quiet'], cancelled: ['○', 'quiet'], failed: ['✕', 'bad'], failing: ['✕', 'bad'],
+  loading: ['◐', 'quiet'], starting: ['◐', 'quiet'], held: ['◐', 'warn'], suspicious: ['◐', 'warn'], differs: ['◐', 'warn'], degraded: ['◐', 'warn'], asleep: ['○', 'good'], paused: ['○', 'quiet'], stopped: ['○', 'quiet'], left: ['○', 'quiet'], undeployed: ['○', 'quiet'], cancelled: ['○', 'quiet'], failed: ['✕', 'bad'], failing: ['✕', 'bad'],
 }
 const hasProblem = (model, ...kinds) => model.problems.some(problem => kinds.includes(problem.kind))
 export const isFailing = model => hasProblem(model, 'model-failing', 'public-address')
 // Errors show at once, while a problem takes some time to open.
 export const isDegraded = model => model.error_rate >= 0.05 || hasProblem(model, 'model-crashes', 'model-settings', 'model-setup', 'host-name')
+export const wakesIn = ({ wake_s: s }) => s ? `wakes in ${s < 10 ? `${Math.max(s, 0.1).toFixed(1)} s` : span(s)}` : ''
 export function State(is, text = is === 'differs' ? 'drift' : is) {
   const [shape, tone] = SHAPES[is] || ['○', 'quiet']
   return html`<span class="state ${tone}"><i aria-hidden="true">${shape}</i> ${text}</span>`

@@ -39,7 +39,7 @@ from idunno.gateway.protocols.native.routes import NativeRoutes
 from idunno.gateway.protocols.openai import routes as openai
 from idunno.models.openai import CHAT, TRANSCRIPTIONS
 from idunno.models.parameters import CONTRIBUTION_KINDS
-from idunno.scheduler.api.calls import ByModel
+from idunno.scheduler.api.calls import SET_STOPPED, ByModel, StopModel
 from idunno.wire.calls import Role, receive_all
 
 SNAPSHOT_S: Final = 10.0
@@ -87,6 +87,8 @@ class Dashboard:
         yield HttpRoute("POST", "/api/deploy/{model}", action(self._deploy))
         yield HttpRoute("POST", "/api/restart/{model}", action(self._restart))
         yield HttpRoute("POST", "/api/rollback/{model}", action(self._rollback))
+        yield HttpRoute("POST", "/api/stop/{model}", action(partial(self._set_stopped, stopped=True)))
+        yield HttpRoute("POST", "/api/start/{model}", action(partial(self._set_stopped, stopped=False)))
         yield from Tables(self._service, self._clients, self._viewers).routes()
 
     def needs_no_key(self, request: Request) -> bool:
@@ -216,6 +218,13 @@ class Dashboard:
         once do not go back twice."""
         async with self._clients.cluster_of(await self._viewers.user(request, Role.USER)) as cluster:
             respond_json(request, await cluster.rollback(model, _number("to", query_of(request).get("to", ""))))
+
+    async def _set_stopped(self, request: Request, model: str, *, stopped: bool) -> None:
+        """This does not wait for the processes, because the page shows them."""
+        from idunno.client.connection.base import new_request
+
+        async with self._clients.cluster_of(await self._viewers.user(request, Role.USER)) as cluster:
+            respond_json(request, await cluster._call(SET_STOPPED, StopModel(model, stopped, new_request())))
 
     async def _application(self, request: Request, model: str) -> None:
         async with self._clients.cluster_of(await self._viewers.viewer(request)) as cluster:

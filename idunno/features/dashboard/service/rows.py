@@ -39,6 +39,7 @@ from idunno.gateway.inference.core.stats import BOUNDS_S
 from idunno.membership.core.messages import State
 from idunno.membership.core.ring import Ring
 from idunno.node.services.attention import shortened
+from idunno.scheduler.state.sleep import SleepState
 from idunno.scheduler.state.views import job_waits_for, model_info, row_counts, shown_state
 from idunno.sdfs.core.api import RepairResponse
 
@@ -49,6 +50,7 @@ TASKS_READ_MAX: Final = 2_000
 FAILURES_S: Final = 10.0
 """How long the failures of a running job are cached."""
 REASONS_MAX: Final = 5
+_NOT_KNOWN_TO_SLEEP: Final = SleepState()
 
 
 class Rows:
@@ -125,6 +127,7 @@ class Rows:
             for model, usage in reported.usage.items():
                 memory[model] += usage.memory_bytes
                 restarts[model] += usage.restarts
+        sleep = {model: state for reported in vitals.values() for model, state in reported.sleep.items()}
         active = {member.name for member in members if member.state == "active"}
         known, self._models = self._models, {}
         for record in machine.registry.models():
@@ -137,6 +140,7 @@ class Rows:
             parts = traffic.get(model)
             online = together(minutes[model]) if model in minutes else None
             target = machine.registry.rollback_target(model)
+            sleeping = sleep.get(model, _NOT_KNOWN_TO_SLEEP)
             rows.append(
                 msgspec.structs.replace(
                     kept[1],
@@ -156,6 +160,9 @@ class Rows:
                     queries_done=machine.registry.rows_done(model),
                     takes_images=any(vitals[name].loaded[model] for name in loaded[model]),
                     differs=differs.get(model, ""),
+                    asleep=sleeping.asleep,
+                    wake_s=sleeping.wake_s,
+                    why_awake=sleeping.why_awake,
                 )
             )
         return rows
@@ -172,6 +179,8 @@ class Rows:
             runtime=record.runtime,
             weight=info.weight,
             batch_size=record.batch_size,
+            stopped=info.stopped,
+            sleep_after_s=info.sleep_after_s,
             workers=[worker.node for worker in info.workers if worker.state == "ready" and worker.node in active],
             versions=[
                 VersionRow(

@@ -21,6 +21,7 @@ from idunno.features.schedules.service.service import ScheduleService
 from idunno.node.gateway.serving import Serving
 from idunno.node.services.status import StatusService
 from idunno.node.system.context import NodeContext
+from idunno.scheduler.state.sleep import SleepState
 from idunno.worker.core.task_times import TaskTimes
 from idunno.worker.hosting.loads import ModelUsage
 
@@ -41,6 +42,7 @@ class DashboardService:
         *,
         task_times: Callable[[float], Iterable[TaskTimes]],
         usage: Callable[[], dict[str, ModelUsage]],
+        sleep: Callable[[], dict[str, SleepState]],
         blocks: Callable[[], int],
         gossip: Callable[[], Mapping[str, int]],
         schedules: ScheduleService,
@@ -57,7 +59,7 @@ class DashboardService:
         history = self._history = History(node, counts=serving.stats.counts, members=members)
         node.applier.subscribe(history.follow, TaskCompleted, ModelChanged)
         ModelPages(node, history, serving.http, members=members, usage=usage)
-        VitalsService(node, platform, history, serving.stats, task_times=task_times, usage=usage)
+        VitalsService(node, platform, history, serving.stats, task_times=task_times, usage=usage, sleep=sleep)
         differences = self.drift_tracker = DriftTracker(node.machine, self._drift.of_cluster)
         self._drift.reported = differences.record
         self._snapshots = Snapshots(

@@ -14,6 +14,7 @@ from idunno.features.dashboard.service.history import History
 from idunno.gateway.inference.core.history import PastRequest
 from idunno.node.gateway.stats import GatewayStats
 from idunno.node.system.context import NodeContext
+from idunno.scheduler.state.sleep import SleepState
 from idunno.wire.calls import Call, Method, Role
 from idunno.worker.core.task_times import TaskTimes
 from idunno.worker.hosting.loads import ModelUsage
@@ -50,6 +51,7 @@ class Vitals(msgspec.Struct, frozen=True, kw_only=True):
     minute: dict[str, Traffic] = {}  # by model
     usage: dict[str, ModelUsage] = {}
     fine: dict[int, Traffic] = {}
+    sleep: dict[str, SleepState] = {}  # by model; only a scheduler of 0.8.0 or later reports it
 
 
 VITALS: Final = Method("node.vitals", AskVitals, Vitals, Role.NODE)
@@ -68,9 +70,10 @@ class VitalsService:
         *,
         task_times: Callable[[float], Iterable[TaskTimes]],
         usage: Callable[[], dict[str, ModelUsage]],
+        sleep: Callable[[], dict[str, SleepState]],
     ) -> None:
         self._node, self._platform, self._history, self._stats = node, platform, history, stats
-        self._task_times, self._usage = task_times, usage
+        self._task_times, self._usage, self._sleep = task_times, usage, sleep
         self._ahead_s = 0.0  # the offset of `now_s` from the loop's clock
         node.server.register(VITALS, self._vitals)
 
@@ -100,6 +103,7 @@ class VitalsService:
             minute=history.last_minute(),
             usage=self._usage(),
             fine={at: one for at, one in history.day.fine.items() if first is not None and at >= first},
+            sleep=self._sleep(),
         )
 
     def _bars(self, seconds: float) -> list[TaskRow]:

@@ -2,7 +2,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -48,7 +48,7 @@ class OwnReport:
         gateway: GatewaySupervisor | None,
     ) -> None:
         self.name, self._platform, self._proofs, self._gateway = name, platform, proofs, gateway
-        self._driver, self._healer = node.driver, healer
+        self._node, self._driver, self._healer = node, node.driver, healer
         self._doubts = None if gateway is None else Doubts(node, gateway.stats.counts)
         self._failing: list[FailingVersion] = []
         self.address_problems: Callable[[], list[Attention]] = list
@@ -82,6 +82,7 @@ class OwnReport:
             *(core.failing_path(*key, failure, name) for key, failure in self._healer.failing_paths()),
             *(core.crashing_model(model, name) for model in self._healer.crashing()),
             *(core.outdated_settings(*key, error, name) for key, error in self._healer.outdated()),
+            *self._lost_states(),
             *self._certificate,
             *self.address_problems(),
         ]
@@ -101,3 +102,10 @@ class OwnReport:
         doubted = [] if self._doubts is None else sorted(self._doubts.models())
         unhealthy = sorted({key for key, _ in self._healer.failing_paths()})[: core.PER_KIND_MAX]
         return Report(core.merged(problems), awaited, uncalled[: core.PER_KIND_MAX], doubted, unhealthy)
+
+    def _lost_states(self) -> Iterator[Attention]:
+        """The owner of an app that may sleep has chosen to do without its state."""
+        for model, end in self._proofs.agent.lost_states():
+            record = self._node.machine.registry.find(model)
+            if record is not None and not record.configured.sleep_after:
+                yield core.lost_state(model, end.reason, self.name)

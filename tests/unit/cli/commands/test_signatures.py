@@ -12,6 +12,7 @@ from idunno.models import model_toml
 from idunno.models.hosted.execution import BLOCKED_LOOP, REPEATED_LOAD, Hint, ModelPart
 from idunno.models.signature import ImagePreprocessing, Signature, TensorSpec, encode, signature_name
 from idunno.runner.interface.model import BatchRejected
+from idunno.scheduler.api.processes import EndedProcess, ProcessEnds
 from tests.support.fake_cluster import model
 from tests.unit.cli.support import Terminal
 
@@ -97,6 +98,16 @@ def test_a_part_that_differed_from_its_library_is_shown(idunno: Terminal, monkey
     with_signature(idunno, msgspec.structs.replace(SIGNATURE, in_place=True))
     monkeypatch.setattr("idunno.client.api.Cluster.status", AsyncMock(return_value=Mock(mismatched={"n2": ["dog"]})))
     assert "execution\n  turned off on n2" in idunno.ok("models", "dog").out
+
+
+def test_the_page_and_its_json_say_why_the_last_processes_ended(idunno: Terminal, monkeypatch) -> None:
+    with_signature(idunno, SIGNATURE)
+    ended = ProcessEnds([EndedProcess(1, 71, "sleep", "it was idle", 600.0, node="n2")], ["n3"])
+    monkeypatch.setattr("idunno.cli.commands.signatures.known_process_ends", AsyncMock(return_value=ended))
+    page = idunno.ok("models", "dog").out
+    assert all(fact in page for fact in ("10 min", "n2", "it was idle", "n3"))
+    document = msgspec.json.decode(idunno.ok("models", "dog", "--json").out)
+    assert (document["process_ends"]["ends"][0]["cause"], document["asleep"]) == ("sleep", False)
 
 
 def test_a_node_without_the_report_of_parts_still_shows_the_page(idunno: Terminal) -> None:

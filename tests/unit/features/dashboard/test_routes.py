@@ -170,6 +170,8 @@ async def test_a_browser_acts_as_its_user_until_that_is_revoked():
     [
         "POST /api/restart/m",
         "POST /api/rollback/m?to=1",
+        "POST /api/stop/m",
+        "POST /api/start/m",
         *(f"GET /api/models/m/{part}" for part in ("log", "page", "settings")),
     ],
 )

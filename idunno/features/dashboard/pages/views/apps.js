@@ -1,6 +1,6 @@
 // Web apps with the links that work in this browser, or with what is missing.
 import { html, list } from '../dom.js'
-import { State, isFailing, isLocal, many, withCode } from '../ui.js'
+import { State, isFailing, isLocal, many, wakesIn, withCode } from '../ui.js'
 
 const PORTS_SHOWN = 3
 const isOnNode = location.protocol === 'http:' && isLocal(location.host)
@@ -27,8 +27,10 @@ export function Addresses({ model, state, hosts }, ports = []) {
     ${!isOnNode && !hosts.length && state === 'deployed' && Missing(`A browser needs a host name. An admin gives one to all apps with \`idunno domain set\`, or to this one with \`idunno config ${model} --host HOST\`.`)}</ul>`
 }
 
+const Unusual = m => m.stopped ? State('stopped') : m.state !== 'deployed' ? State(m.state) : isFailing(m) ? State('failing') : m.asleep && State('asleep', m.wake_s ? `asleep, ${wakesIn(m)}` : 'asleep')
+
 export function Apps(models) {
   const apps = models.filter(m => m.runtime === 'web')
-  const Row = m => html`<dt><a href="#/models/${encodeURIComponent(m.model)}">${m.model}</a> ${m.state !== 'deployed' ? State(m.state) : isFailing(m) && State('failing')}</dt><dd>${Addresses(m)}</dd>`
+  const Row = m => html`<dt><a href="#/models/${encodeURIComponent(m.model)}">${m.model}</a> ${Unusual(m)}</dt><dd>${Addresses(m)}</dd>`
   return apps.length > 0 && html`<section class="apps"><h2>${many(apps.length, 'web app')}</h2><dl>${list(apps, m => m.model, Row)}</dl></section>`
 }

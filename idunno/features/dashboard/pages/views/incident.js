@@ -1,4 +1,4 @@
-// What a model's owners and admins have in an incident: its log, a restart and a rollback.
+// What a model's owners and admins have in an incident: its log, and the actions on it.
 import { html, list, part } from '../dom.js'
 import { call } from '../store.js'
 import { clock, withCode } from '../ui.js'
@@ -55,6 +55,11 @@ const rollback = ({ version, owner, rollback_to: to }) => ({
   done: info => `Rolled back to version ${info.version}.${info.owner === owner ? '' : ` The model now belongs to ${info.owner}.`}`,
   effect: to === version ? `The rollout of the new version ends, and version ${to} gets all requests.` : `Version ${to} replaces version ${version} as soon as it has loaded.`,
 })
+const stop = () => ({
+  route: 'stop', verb: 'Stop', doing: 'Stopping…', done: () => 'Stopped.',
+  effect: 'Its processes end, and lose what they hold in memory or outside a volume. Requests get 503 and jobs wait, until it is started again.',
+})
+const start = () => ({ route: 'start', doing: 'Starting…', done: () => 'Started.' })
 
 // The action is fixed when its dialog opens: the model may change before the user confirms.
 export const Actions = part(redraw => {
@@ -70,9 +75,11 @@ export const Actions = part(redraw => {
     isRunning = false
     redraw()
   }
-  return ({ m }) => html`<p class="actions"><button type="button" name="restart" disabled=${isRunning} .onclick=${() => ask(restart())}>Restart</button>
-      ${m.rollback_to > 0 && html`<button type="button" name="rollback" disabled=${isRunning} .onclick=${() => ask(rollback(m))}>Roll back to v${m.rollback_to}</button>`}</p>
+  const Button = (name, text, onclick) => html`<button type="button" name=${name} disabled=${isRunning} .onclick=${onclick}>${text}</button>`
+  const Running = m => html`${Button('restart', 'Restart', () => ask(restart()))}${Button('stop', 'Stop', () => ask(stop()))}
+    ${m.rollback_to > 0 && Button('rollback', `Roll back to v${m.rollback_to}`, () => ask(rollback(m)))}`
+  return ({ m }) => html`<p class="actions">${m.stopped ? Button('start', 'Start', () => { action = start(); run(m.model) }) : Running(m)}</p>
     <p class="note" role="status">${isRunning ? action.doing : outcome}</p>
-    <dialog id="confirm" aria-labelledby="confirm-title">${action && html`<h2 id="confirm-title">${action.verb} ${m.model}?</h2><p>${action.effect}</p>
+    <dialog id="confirm" aria-labelledby="confirm-title">${action?.verb && html`<h2 id="confirm-title">${action.verb} ${m.model}?</h2><p>${action.effect}</p>
       <p class="actions"><button type="button" .onclick=${() => dialog().close()}>Cancel</button><button type="button" class="main" .onclick=${() => run(m.model)}>${action.verb}</button></p>`}</dialog>`
 })

@@ -1,7 +1,7 @@
 // Models: the state of each; the selected one is shown beside the list, with a form to try it.
 import { html, list, part } from '../dom.js'
 import { Where } from '../ring.js'
-import { State, Command, Empty, following, isDegraded, isFailing, bytes, percent, many, rate, took, count, span } from '../ui.js'
+import { State, Command, Empty, following, isDegraded, isFailing, bytes, percent, many, rate, took, count, span, wakesIn, withCode } from '../ui.js'
 import { Choose } from '../drop.js'
 import { call } from '../store.js'
 import { Try } from './try.js'
@@ -13,8 +13,9 @@ import { Actions, Log } from './incident.js'
 import { Running } from './running.js'
 
 const COLUMNS = [['model', 'Model', ''], ['state', 'State', 'word'], ['rate', 'Queries/s', 'n'], ['error_rate', 'Errors', 'n'], ['median', 'p50', 'n extra'], ['p99', 'p99', 'n wide'], ['waiting', 'Waiting', 'n extra'], ['memory', 'Memory', 'n extra'], ['restarts', 'Restarts', 'n extra']]
-const stateOf = m => m.state !== 'deployed' ? m.state : isFailing(m) ? 'failing' : isDegraded(m) ? 'degraded' : m.differs ? 'differs' : m.state
-const isDown = m => m.state !== 'deployed' || isFailing(m)
+const stateOf = m => m.stopped ? 'stopped' : m.state !== 'deployed' ? m.state : isFailing(m) ? 'failing' : isDegraded(m) ? 'degraded' : m.differs ? 'differs' : m.asleep ? 'asleep' : m.state
+const isDown = m => !m.stopped && (m.state !== 'deployed' || isFailing(m))
+const sleepOf = m => m.why_awake ? `It does not sleep: ${m.why_awake}.` : `It sleeps after ${span(m.sleep_after_s)} without work${m.wake_s ? `, and ${wakesIn(m)}` : ''}.`
 const quietZero = html`<span class="quiet">0</span>`
 const Errors = ({ error_rate: share }) => share === null ? '–' : html`<span class=${share ? 'bad' : 'quiet'}>${share > 0 && share < 0.01 ? '< 1 %' : percent(share)}</span>`
 const memoryOf = m => m.memory ? bytes(m.memory) : '–'
@@ -53,12 +54,13 @@ const Details = part((redraw, signal) => {
       ${m.rejected > 0 && html`<dt>Bad requests</dt><dd>${count(m.rejected)} (refused, or failed by their own rows)</dd>`}
       <dt>Memory</dt><dd>${memoryOf(m)}</dd><dt>Restarts</dt><dd>${count(m.restarts)}${m.restarts > 0 && ', after a crash or a kill'}</dd></dl>
       ${owns && you.role !== 'reader' && Actions({ m })}</div>
-      <div><h3>Log</h3>${owns ? Log({ model: m.model, tick: Math.floor(now / 3) }) : html`<p class="note">Its owners and admins can read the log, restart it and roll it back.${!you.name && html` Sign in with <code>idunno dashboard</code>.`}</p>`}</div></div>`
+      <div><h3>Log</h3>${owns ? Log({ model: m.model, tick: Math.floor(now / 3) }) : html`<p class="note">Its owners and admins can read the log, restart it, stop it and roll it back.${!you.name && html` Sign in with <code>idunno dashboard</code>.`}</p>`}</div></div>`
     return html`<aside class="model" aria-label=${m.model}>
       <div class="top">${Where({ size: 52, on: machines.map(name => m.workers.includes(name)), label: '' })}
         <div><h2>${m.model}</h2><p>${State(stateOf(m))} version ${m.version}</p></div><a class="close" href="#/models" aria-label="Close ${m.model}">✕</a></div>
       ${m.problems.length > 0 && html`<ul class="issues">${m.problems.map(problem => Issue(problem, now))}</ul>`}
-      <p class="why ${m.state}" hidden=${isFailing(m) && !m.why}>${/^[a-z]+ /.test(why) ? why[0].toUpperCase() + why.slice(1) : why}.</p>
+      <p class="why ${m.state}" hidden=${isFailing(m) && !m.why}>${withCode(/^[a-z]+ /.test(why) ? why[0].toUpperCase() + why.slice(1) : why)}.</p>
+      ${m.sleep_after_s > 0 && !m.stopped && html`<p class="why sleep">${withCode(sleepOf(m))}</p>`}
       ${isApp ? Running({ m, now, you, incident }) : incident}
       ${about?.error && html`<p class="bad">✕ ${about.error}</p>`}
       <div class="parts"><div>${list(m.state === 'deployed' && about?.inputs && takesRows ? [about] : [], a => a.form, a => a.chat ? Chat({ model: m.model }) : Try({ model: m.model, inputs: a.inputs, schema: a.schema, samples: a.samples, images: a.pictures, takesAudio: a.audio, labels: a.labels, contributions: a.contributions }))}</div>
@@ -114,11 +116,11 @@ export const Models = part((redraw, signal) => {
     const names = models.map(m => m.model).join()
     if (!order || known !== names) order = sorted(models, find, column, down)
     known = names
-    const by = new Map(models.map(m => [m.model, m])), chosen = by.get(item), failed = models.filter(isDown).length
+    const by = new Map(models.map(m => [m.model, m])), chosen = by.get(item), failed = models.filter(isDown).length, stopped = models.filter(m => m.stopped).length
     // A web app's page needs the whole width, so it replaces a list that is not short.
     const layout = models.length + applications.length <= 5 ? 'short' : chosen?.runtime === 'web' && !find ? 'short alone' : models.length > 16 ? 'long' : ''
     const rows = follow(order.map(name => by.get(name)).filter(Boolean), 'model')
-    return html`<div class="title"><h1>${many(models.length, 'model')}</h1><p>${failed ? `${failed} ${failed === 1 ? 'is' : 'are'} failing or not serving.` : 'All are serving.'} The small ring shows where each runs.</p>
+    return html`<div class="title"><h1>${many(models.length, 'model')}</h1><p>${failed ? `${failed} ${failed === 1 ? 'is' : 'are'} failing or not serving.` : stopped ? `${stopped} ${stopped === 1 ? 'is' : 'are'} stopped.` : 'All are serving.'} The small ring shows where each runs.</p>
         <div class="tools"><input type="search" placeholder="Find a model" aria-label="Find a model" .value=${find} .oninput=${search}>${Choose('Deploy')}</div></div>
       <div class="split ${chosen ? 'open' : ''} ${layout}"><div class="wrap list"><table class=${models.length > 40 ? 'dense' : ''}><thead><tr><th><span class="hidden">Machines</span></th>
         ${COLUMNS.map(Heading)}</tr></thead>

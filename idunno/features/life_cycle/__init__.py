@@ -1,0 +1,1 @@
+"""What users see of the life of processes: sleep, stops, and why the last ones ended."""
