@@ -5,7 +5,7 @@
 # Why: online requests bypass the agent (inference.py). If the process hangs or dies, only this
 #      shows whether a request or the agent's task was the cause.
 #
-# The agent writes one flag: during a *hold*, the process begins no work. Each side sets its own
+# The agent writes the flag of a *hold*, in which the process begins no work. Each side sets its own
 # flag before it reads the other's, so a held process that is at rest stays so.
 from __future__ import annotations
 
@@ -29,6 +29,7 @@ RUNNER_THREAD: Final = _HELD_AT + 1
 APP_LOOP: Final = _HELD_AT + 2
 """The flags of the two threads that begin work: batches and tasks, and web requests."""
 _LONG_WORK_AT: Final = _HELD_AT + 3
+_AWAITS_LINK_AT: Final = _HELD_AT + 4
 HOLD_POLL_S: Final = 0.002
 """How often each side reads the other's flag during a hold."""
 _WEB_AT: Final = 32
@@ -126,6 +127,14 @@ class Activity:
     def load_clock_s(self) -> float:
         """The time, without what the agent has excused of the load (patience.py)."""
         return time.monotonic() - float(_TIME.unpack(self._page[_EXCUSED])[0])
+
+    def set_awaits_link(self, is_waking: bool) -> None:
+        self._page[_AWAITS_LINK_AT] = is_waking
+
+    @property
+    def awaits_link(self) -> bool:
+        """Whether the node is waking the target of one of its links. Its timeouts pause then."""
+        return self._page[_AWAITS_LINK_AT] != 0
 
     def set_held(self, is_held: bool) -> None:
         if not self.is_closed:

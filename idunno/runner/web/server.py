@@ -292,6 +292,9 @@ class WebServer:
     def _tick(self) -> None:
         """Enforce deadlines, and report the load and that the loop runs."""
         now_s, cpu_s = time.monotonic(), self._app.cpu_s()
+        if self._activity.awaits_link:
+            for call in self._running:
+                call.cancel_s += now_s - self._tick_s
         for call in [one for one in self._running if one.cancel_s <= now_s]:
             self._time_out(call, now_s)
         for call in [one for one in self._calls.values() if one.due_s <= now_s]:

@@ -73,11 +73,11 @@ class Exchange:
     async def call_in_turns(self, step: Request, next_turn: NextTurn, timeout_s: float) -> TaskResult:
         left_s = timeout_s
         while True:
-            began_s, requests_s = self._now_s(), self._online.total_with_holds_s
+            began_s, requests_s = self._now_s(), self._online.uncharged_s
             response = await self._ask(step, TASK, timeout_s, left_s)
             if not isinstance(response, Paused):
                 return await self._expect(TaskResult, step, response)
-            left_s -= charged_s(self._now_s() - began_s, self._online.total_with_holds_s - requests_s)
+            left_s -= charged_s(self._now_s() - began_s, self._online.uncharged_s - requests_s)
             try:
                 step = Resume(await next_turn(max(0, response.rows)))
             except BaseException:
@@ -125,7 +125,7 @@ class Exchange:
         process, patience = self._process, self._patience(what, timeout_s)
         try:
             if patience is None:
-                return await self._responses.read_within(left_s, lambda: self._online.total_with_holds_s)
+                return await self._responses.read_within(left_s, lambda: self._online.uncharged_s)
             async with patience.timeout(process.pid):
                 return await self._responses.read()
         except TimeoutError:

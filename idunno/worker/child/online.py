@@ -35,9 +35,11 @@ class OnlineRequests:
         return 0.0 if self._channel is None else self._channel.activity.requests_s
 
     @property
-    def total_with_holds_s(self) -> float:
+    def uncharged_s(self) -> float:
         """The time that counts in no task's timeout."""
-        return 0.0 if self._channel is None else self.total_s + self.holds.total_s
+        if self._channel is None:
+            return 0.0
+        return self.total_s + self.holds.total_s + self._channel.link_waits.total_s
 
     @property
     def has_request(self) -> bool:
@@ -64,7 +66,8 @@ class OnlineRequests:
         if (channel := self._channel) is None:
             return None
         now_s = asyncio.get_running_loop().time()
-        return channel.activity.request_since() or channel.unread_since(now_s, is_idle=is_idle)
+        since_s = channel.activity.request_since() or channel.unread_since(now_s, is_idle=is_idle)
+        return None if since_s is None else max(since_s, channel.link_waits.until_s)
 
     def symptoms(self) -> list[Symptom]:
         return [] if self._channel is None else self._channel.activity.symptoms()

@@ -6,12 +6,13 @@
 # Rule 2: a channel is withdrawn before its process ends, so that no request is lost.
 from __future__ import annotations
 
+import asyncio
 import itertools
 import os
 import select
 import socket
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from typing import Final, Protocol
 
 from idunno.base.descriptors import read_kernel_file
@@ -47,6 +48,30 @@ class LinkChannel:
         self.containers.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, LINK_BUFFER_BYTES)
 
 
+class LinkWaits:
+    """The times in which a target of one process's links is being woken. They count in none of its
+    timeouts, because any of its requests and tasks may be waiting for that."""
+
+    def __init__(self, activity: Activity) -> None:
+        self._activity = activity
+        self._began_s: float | None = None
+        self._earlier_s = self._ended_s = 0.0
+
+    def set(self, is_waking: bool) -> None:
+        self._activity.set_awaits_link(is_waking)
+        self._earlier_s, self._ended_s = self.total_s, self.until_s
+        self._began_s = asyncio.get_running_loop().time() if is_waking else None
+
+    @property
+    def until_s(self) -> float:
+        """The last moment of a wait, by the loop's clock; 0: there was none."""
+        return self._ended_s if self._began_s is None else asyncio.get_running_loop().time()
+
+    @property
+    def total_s(self) -> float:
+        return self._earlier_s + (0.0 if self._began_s is None else self.until_s - self._began_s)
+
+
 class ProcessChannel:
     """The channel of one process, from its start to its end."""
 
@@ -62,6 +87,7 @@ class ProcessChannel:
         self.replay = replay_page.ReplayPage(self._page)
         self._unread_s: float | None = None
         self.links: list[LinkChannel] = []
+        self.link_waits = LinkWaits(self.activity)
 
     @property
     def descriptors(self) -> tuple[int, int]:
@@ -146,6 +172,7 @@ class ProcessChannels:
         self.folders, self.stops = OwnFolders(), Stops()
         self.links: set[LinkChannel] = set()
         self._open: dict[int, ProcessChannel] = {}
+        self._waking: list[str] = []  # the model of each wake that this node's gateway waits for
 
     def __iter__(self) -> Iterator[ProcessChannel]:
         return iter(tuple(self._open.values()))
@@ -172,8 +199,25 @@ class ProcessChannels:
         """The process has loaded its model, or its signature has changed."""
         channel.signature = signature
         self._open[channel.number] = channel
+        self._update_link_waits(channel)
         if self.listener is not None:
             self.listener.channel_opened(channel)
+
+    @contextmanager
+    def waking(self, model: str) -> Iterator[None]:
+        """The context in which this node's gateway waits for a sleeping model."""
+        self._waking.append(model)
+        self._update_link_waits(*self)
+        try:
+            yield
+        finally:
+            self._waking.remove(model)
+            self._update_link_waits(*self)
+
+    def _update_link_waits(self, *channels: ProcessChannel) -> None:
+        for channel in channels:
+            if channel.links:
+                channel.link_waits.set(any(link.target in self._waking for link in channel.links))
 
     async def withdraw(self, channel: ProcessChannel, *, is_patient: bool = False) -> None:
         if channel.number in self._open and self.listener is not None:

@@ -150,6 +150,30 @@ async def test_a_quiet_stream_advances_the_time_of_the_last_request(tmp_path):
         await until(lambda: site.runner.last_request_s > opened_s + 0.2)
 
 
+async def test_the_wake_of_a_links_target_counts_in_no_timeout(tmp_path):
+    async with served(tmp_path, toml="timeout = 0.5") as site:
+        site.channel.add_link("m", "target")
+        with site.channels.waking("target"):
+            request, row = site.post("/", WAIT), send_row(site, WAIT)
+            await site.notes(lambda notes: len(notes) == 2)
+            task = asyncio.create_task(site.runner.answer(b"[{}]", "json", timeout_s=0.5))
+            assert not (await asyncio.wait([task], timeout=1))[0]
+            assert not request.finished
+            await site.post("/open")
+            assert ((await request).status, (await task).outputs) == (200, b"{}\n")
+            await until(lambda: row.finished)
+
+
+async def test_the_wake_of_another_model_pauses_no_timeout(tmp_path):
+    async with served(tmp_path, toml="timeout = 0.2") as site:
+        site.channel.add_link("m", "target")
+        with site.channels.waking("target"):
+            pass
+        with site.channels.waking("other"):
+            site.post("/", WAIT)
+            await until(lambda: any("cancels" in line for line in site.printed))
+
+
 async def test_unsaved_files_are_data_and_never_unknown(tmp_path, monkeypatch):
     def refuse(folder):
         raise PermissionError
