@@ -90,6 +90,10 @@ class NotReady(IdunnoError):
     code, http_status, may_have_happened, retryable = "not-ready", 503, False, False
 
 
+class LoadFailed(NotReady):
+    """A model was loaded on demand, and that has failed. Its requests need not wait any longer."""
+
+
 class Exhausted(IdunnoError):
     """A limit was reached: a queue or disk is full, or there are too many connections. The message
     names the limit. Free something, or retry later."""

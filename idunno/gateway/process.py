@@ -46,6 +46,7 @@ from idunno.gateway.control.messages import (
     RpcRequest,
     ServeDomain,
     ValidKeys,
+    Woken,
     encode,
 )
 from idunno.gateway.domain import DomainServers
@@ -170,6 +171,8 @@ class Process:
                 self.dispatcher.drain_channel(message.number, is_patient=message.is_patient)
             case CloseIfIdle():
                 self._link.respond(ClosedIfIdle(message.id, self.dispatcher.close_if_idle(message.number)))
+            case Woken():
+                self.dispatcher.on_woken(message)
             case Readiness():
                 self._domain.set_readiness(message)
                 for server in self._servers:

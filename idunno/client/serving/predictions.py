@@ -256,7 +256,7 @@ class Predictions(Base):
         async with AsyncExitStack() as call:
             stream, item, lines = await self._begin(call, request, content, deadline)
             if item is None and (needs_s := (await stream.response()).needs_s):
-                deadline = self._deadline(needs_s)
+                deadline = self._deadline(max(needs_s, deadline.total_s))
                 stream, item, lines = await self._begin(call, replace(request, may_wait=False), content, deadline)
             while item is not None:
                 lines += item.body

@@ -93,7 +93,7 @@ class DurableRoutes:
                 headers = location(info.job) + b"preference-applied: respond-async\r\n"
                 return request.respond_json(_state(info), 202, headers=headers)
             try:
-                async with asyncio.timeout(inference.endpoint.deadline_s):
+                async with asyncio.timeout(inference.endpoint.deadline_s + inference.endpoint.wakes_s):
                     found = await _response_for(request, cluster, info)
             except (TimeoutError, IdunnoError) as error:
                 why = f" ({error})" if str(error) else ""

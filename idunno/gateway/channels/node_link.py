@@ -43,6 +43,7 @@ from idunno.gateway.control.messages import (
     RpcRequest,
     RpcResponse,
     ServeDomain,
+    Wake,
     encode,
     from_node,
 )
@@ -121,6 +122,9 @@ class NodeLink:
 
     def fetch_invitation(self, node: str) -> None:
         self._send_message(GetInvitation(node))
+
+    def wake(self, wake: Wake) -> None:
+        self._outbox.put(wake)
 
     def respond(
         self,

@@ -278,6 +278,18 @@ class Invited(msgspec.Struct, frozen=True, tag="met"):
     invitation: Invitation
 
 
+class Woken(msgspec.Struct, frozen=True, tag="woken"):
+    """The response to Wake."""
+
+    model: str
+    version: int
+    node: str = ""
+    """It has a process. "": no holder has one, for `reason`."""
+    reason: str = ""
+    has_failed: bool = False
+    """A load has failed. Else the holders have only refused for now."""
+
+
 # -- from the gateway ------------------------------------------------------------------------------
 
 
@@ -310,6 +322,15 @@ class GetInvitation(msgspec.Struct, frozen=True, tag="meet"):
     """The gateway wants an invitation from this node (channels/outbound.py)."""
 
     node: str
+
+
+class Wake(msgspec.Struct, frozen=True, tag="wake"):
+    """Requests wait for a version that may sleep, and the gateway knows of no process."""
+
+    model: str
+    version: int
+    holders: tuple[str, ...]
+    timeout_s: float  # for each holder
 
 
 class Demands(msgspec.Struct, frozen=True, tag="demands"):
@@ -428,6 +449,7 @@ FromNode: TypeAlias = (
     | RpcRequest
     | Invite
     | Invited
+    | Woken
     | PeerConnected
     | Predict
     | Predicted
@@ -445,6 +467,7 @@ FromGateway: TypeAlias = (
     | FailedRequests
     | ControlResponse
     | GetInvitation
+    | Wake
     | Demands
     | Predict
     | Predicted

@@ -31,6 +31,7 @@ from idunno.gateway.channels.links import ProcessList
 from idunno.gateway.channels.node_link import NodeLink
 from idunno.gateway.channels.outbound import OutboundPeers
 from idunno.gateway.channels.remote import RemoteChannel
+from idunno.gateway.control.messages import Woken
 from idunno.gateway.inference.core.calls import StepRequest
 from idunno.gateway.inference.core.demand import Meter
 from idunno.gateway.inference.core.parts import RequestPart
@@ -185,6 +186,11 @@ class Dispatcher:
         self._loop.add_reader(channel.fileno(), channel.on_readable)
         self._announce_processes()
         self.on_idle(channel)
+
+    def on_woken(self, woken: Woken) -> None:
+        if (pool := self._pools.get((woken.model, woken.version))) is not None:
+            pool.on_woken(woken)
+            self._flush(pool)
 
     def drain(self) -> None:
         """This gateway ends soon."""
@@ -435,7 +441,10 @@ class Dispatcher:
                 self.submit(request)
         if forwarded := pool.flush(self._loop.time(), has_waited=has_waited):
             self._meter.add_forwarded(pool.key, forwarded)
-        self._meter.set_waiting(pool.key, pool.queue.rows, self.clock())
+        if pool.may_sleep and pool.is_asleep:  # or the scheduler would load it on more workers
+            self._meter.stop_waiting(pool.key, self.clock())
+        else:
+            self._meter.set_waiting(pool.key, pool.queue.rows, self.clock())
 
     def _on_replicas_changed(self, key: tuple[str, int]) -> None:
         if (pool := self._pools.get(key)) is not None:
@@ -495,6 +504,7 @@ class Dispatcher:
         for key, pool in list(self._pools.items()):
             if pool.channels and len(pool.idle) == len(pool.channels) and not (pool.queue or pool.busy_remote):
                 continue
+            pool.check_wake()
             # The reason for a refusal must reach the client before its own timeout.
             is_refused = pool.replicas.refusal is not None and not pool.channels
             for request in pool.queue.expired(now + SWEEP_S if is_refused else now):
@@ -527,6 +537,7 @@ class Dispatcher:
                 if isinstance(channel, RemoteChannel) and channel.choice.is_relayed:
                     node = channel.choice.replica.node
                     self._suspects[node] = max(self._suspects.get(node, 0.0), now + SUSPECT_S)
+                    pool.replicas.woken = ""
                 for request in channel.mark_stuck():
                     request.failed_attempts += request.offer is None
                     self.submit(request)

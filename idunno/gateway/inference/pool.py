@@ -6,6 +6,7 @@
 # Rule 3: a request that can no longer finish before its deadline does not run.
 # Rule 4: a conversation goes to the process that has its prompt cached (core/affinity.py).
 # Rule 5: a web request goes to the process with the fewest unanswered ones, and waits there.
+# Rule 6: the requests for a version that sleeps wait here until it is awake (core/waking.py).
 from __future__ import annotations
 
 from collections import Counter
@@ -17,6 +18,7 @@ from idunno.gateway.channels.channel import Channel, ChannelOwner, LocalChannel,
 from idunno.gateway.channels.node_link import NodeLink
 from idunno.gateway.channels.outbound import OutboundPeers
 from idunno.gateway.channels.remote import RemoteChannel
+from idunno.gateway.control.messages import Wake, Woken
 from idunno.gateway.inference.core import routing
 from idunno.gateway.inference.core.affinity import Search
 from idunno.gateway.inference.core.calls import StepRequest
@@ -30,6 +32,7 @@ from idunno.gateway.inference.core.request import (
     PackedRows,
     RequestTimedOut,
 )
+from idunno.gateway.inference.core.waking import Waking
 from idunno.gateway.inference.core.web_calls import WebStepRequest
 from idunno.ipc.inference import Cost, Offer
 from idunno.wire.calls import MARGIN_S
@@ -54,7 +57,8 @@ class ReplicaPool:
         self.idle: list[LocalChannel] = []
         self.replicas = replicas
         self.route: ModelRoute | None = None  # None: this version does not serve
-        self._has_container = False
+        self._waking = Waking(self.queue)
+        self.may_sleep = self._has_container = False
         self.is_stepwise = self.is_engine = self.flush_scheduled = False
         self.reported_stuck = 0  # the number of stuck local channels, as announced to other gateways
         self.batches = 0
@@ -72,7 +76,34 @@ class ReplicaPool:
         self._has_container = signature is not None and signature.has_container
         self._slots = signature.concurrency if signature and (signature.kind == "gguf" or self.is_engine) else 0
         self.is_stepwise = route is not None and route.is_stepwise
+        self.may_sleep = route is not None and route.wake_s > 0 and bool(route.holders)
         self.replicas.update(() if route is None else route.holders, self._outbound.announced(self.key))
+
+    @property
+    def is_asleep(self) -> bool:
+        """Whether it may sleep, and no process of it is known."""
+        if not self.may_sleep or self.channels or self.replicas.woken:
+            return False
+        return not self.replicas.linked(self._owner.clock())
+
+    def on_woken(self, woken: Woken) -> None:
+        self._waking.end(self._owner.clock())
+        if woken.node:
+            self.replicas.woken = woken.node if woken.node in self.replicas.by_node else ""
+            self.replicas.refusal = None
+        elif self.is_asleep:
+            self.replicas.refusal = NotReady(woken.reason)
+            if woken.has_failed:
+                for request in self.queue.clear():
+                    self._fail_asleep(request, f": {woken.reason}")
+
+    def check_wake(self) -> None:
+        """Call this before looking for expired requests."""
+        if self._waking.is_pending and (route := self.route) is not None:
+            self._waking.postpone(self._owner.clock())
+            why = self.replicas.refusal or "it is still being loaded"
+            for request in self._waking.overdue(route.wake_s):
+                self._fail_asleep(request, f" within {route.wake_s:.0f} s: {why}")
 
     def busy_channels(self) -> Iterator[Channel]:
         yield from (channel for channel in self.channels.values() if channel.in_flight)
@@ -165,6 +196,8 @@ class ReplicaPool:
         """Send queued batches, and return the number of rows forwarded. `now`: the loop's time."""
         if self._is_flushing:  # a channel that refuses its batch is idle again at once
             return 0
+        if self.may_sleep or self._waking.is_pending:
+            self._wake_if_asleep()
         self._is_flushing, forwarded = True, 0
         try:
             while self.queue and (channel := self._idle_channel() if self.idle else self._remote_channel()) is not None:
@@ -207,8 +240,22 @@ class ReplicaPool:
                 waited = LOAD_WAIT_NOTE.format(self._owner.clock() - request.load_began)
                 why = f"{waited} ({why}); see `idunno explain {model}`"
             finish(request, DeadlineExceeded(f"no process of model {model} responded in time: {why}"))
+        elif self._waking.is_pending:
+            finish(request, DeadlineExceeded(f"the request timed out while model {model} was waking: allow more time"))
         else:
             finish(request, RequestTimedOut(f"the request timed out {where} model {model}"))
+
+    def _wake_if_asleep(self) -> None:
+        now, route = self._owner.clock(), self.route
+        if route is None or not self.is_asleep:
+            if self._waking.is_pending:  # the process is known before the node has responded
+                self._waking.end(now)
+        elif self._waking.begin(now):
+            self._link.wake(Wake(*self.key, route.holders, route.wake_s))
+
+    def _fail_asleep(self, request: InferenceRequest, how: str) -> None:
+        model = self.key[0]
+        finish(request, NotReady(f"model {model} did not wake{how}; see `idunno logs --model {model}`"))
 
     def _place_conversation(self, first: StepRequest, now: float) -> bool:
         """Make the next offer. A declined step is submitted again. False: no node is left."""
@@ -266,7 +313,7 @@ class ReplicaPool:
         now = self._owner.clock()
         if not self.channels:
             self._discover(now)
-            choice = self.replicas.choose(now)
+            choice = self.replicas.choose(now, may_sleep=self.may_sleep)
             return None if choice is None else self._channel_to(choice)
         if len(self.replicas.by_node) == 1 and self._owner.node in self.replicas.by_node:
             return None

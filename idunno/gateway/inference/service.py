@@ -49,6 +49,7 @@ from idunno.gateway.inference.core.request import (
     PartialOutputs,
     RoundTrip,
     deadline_s,
+    wakes_s,
 )
 from idunno.gateway.inference.core.route_table import RouteTable
 from idunno.gateway.inference.core.stats import Counts, RequestStats
@@ -75,13 +76,13 @@ class ModelEndpoint:
 
     __slots__ = (
         *("breaker", "codecs", "crowding", "deadline_s", "last_trip", "name", "others", "packer", "plan", "route"),
-        *("is_stepwise", "route_table", "stats", "unbundled_until"),
+        *("is_stepwise", "route_table", "stats", "unbundled_until", "wakes_s"),
     )
 
     def __init__(self, route: ModelRoute, stats: RequestStats, breaker: Breaker, plan: Plan | None = None) -> None:
         self.route, self.stats, self.breaker = route, stats, breaker
         self.name = msgspec.json.encode(route.model)
-        self.plan, self.deadline_s = plan, deadline_s([route])
+        self.plan, self.deadline_s, self.wakes_s = plan, deadline_s([route]), wakes_s([route])
         self.packer = packer(route) if plan is None else None  # each version has its own signature
         self.route_table = RouteTable()
         self.codecs = _Codecs(route)
@@ -207,7 +208,8 @@ class InferenceService:
             found = self._applications[name] = ModelEndpoint(route, stats, Breaker(), plan)
             _drop_stale(self._applications, self.applications.plans)
         # Its models may have changed, although the plan has not.
-        found.deadline_s = deadline_s(self.backend.routes.get(one.model) for one in plan.application.variants())
+        routes = [self.backend.routes.get(one.model) for one in plan.application.variants()]
+        found.deadline_s, found.wakes_s = deadline_s(routes), wakes_s(routes)
         return found
 
     def route(self, model: str) -> ModelRoute:
@@ -328,6 +330,7 @@ class ClientRequest(InferenceRequest):
         self.model, self.content, self.version, self.values = endpoint.route.model, content, version, values
         self.client, self.deadline = client, now + endpoint.deadline_s
         self.failed_attempts, self.load_began, self.finished, self.trip = 0, 0.0, False, None
+        self.has_own_deadline, self.wake_s, self.postponed_until = False, 0.0, now
 
     # -- what a transport implements ---------------------------------------------------------------
 
@@ -379,6 +382,9 @@ class ClientRequest(InferenceRequest):
             operation.cancel()
 
     # -- what the service calls --------------------------------------------------------------------
+
+    def on_postponed(self, since: float, until: float) -> None:
+        self.started += until - since
 
     def chunk(self, value: bytes) -> bool:
         if not self.has_streamed:
@@ -494,7 +500,9 @@ class ClientRequest(InferenceRequest):
     def _pair(self, seconds: float | None) -> None:
         """Report the end of a call to the rule of its rollout. None: it has failed."""
         plan = self.endpoint.plan
-        if plan is not None and plan.pairs is not None and isinstance(self.operation, OpenCall):
+        if plan is None or plan.pairs is None or not isinstance(self.operation, OpenCall):
+            return
+        if seconds is not None or not self.is_waking(self.service.clock()):
             plan.pairs.ended(self.version, seconds)
 
     def _resubmit(self) -> bool:
@@ -539,7 +547,7 @@ class ClientRequest(InferenceRequest):
                 self._report_failure(version, status, error)
         entry = (
             order, self.model, version, self.caller, status, error, rows,
-            self.began, self.started, self.trip, now, self.service.clock(), self.number, target,
+            self.began, self.started - self.wake_s, self.trip, now, self.service.clock(), self.number, target,
         )  # fmt: skip
         entries.append(entry)
         if self.traceparent:

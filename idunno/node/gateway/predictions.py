@@ -18,7 +18,7 @@ from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.features.streams.api import PREDICT_EACH, PredictEach
 from idunno.gateway.control.messages import RpcControl, RpcRequest, RpcResponse
 from idunno.gateway.inference.core.history import ERROR_CHARACTERS_MAX
-from idunno.gateway.inference.core.request import DEADLINE_MAX_S, DEADLINE_S, deadline_s
+from idunno.gateway.inference.core.request import DEADLINE_MAX_S, DEADLINE_S, deadline_s, wakes_s
 from idunno.models import options
 from idunno.node.gateway.relay import receive_all
 from idunno.node.system.context import NodeContext
@@ -113,6 +113,11 @@ class RpcPredictions:
         await send_all(call.send, outcomes)
         return Empty()
 
+    def _needs_s(self, models: list[str]) -> float:
+        """The default timeout. That of an RPC cannot be postponed, so it includes the wakes."""
+        routes = [self._gateway.route(model) for model in models]
+        return deadline_s(routes) + wakes_s(routes)
+
     async def _predict(self, call: Call[PredictFile]) -> Prediction:
         try:
             self._gateway.check_caught_up()
@@ -128,7 +133,7 @@ class RpcPredictions:
             self._node.machine, actor, self._node.machine.registry.get(request.model).model
         )
         models = [variant.model for variant in variants(application)] or [request.model]
-        if request.may_wait and (needs_s := deadline_s(map(self._gateway.route, models))) > DEADLINE_S:
+        if request.may_wait and (needs_s := self._needs_s(models)) > DEADLINE_S:
             return Prediction(request.model, 0, 0, needs_s=needs_s)
         is_replay = actor.role is Role.NODE  # of a durable request, whose sender will read the error
         forwarded = RpcRequest(

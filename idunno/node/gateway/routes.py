@@ -20,17 +20,18 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.names import tracking_name
 from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of, ports_of
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
-from idunno.coordinator.state_machine.state.registry_state import reason_of
+from idunno.coordinator.state_machine.state.registry_state import reason_of, stopped_reason
 from idunno.gateway.inference.core.request import ModelRoute
 from idunno.models.hosted.stopping import WORK_S, stop_timeout_s
 from idunno.models.results import column_labels
 from idunno.models.signature import Signature, rules_of, with_timeouts
-from idunno.models.timeouts import TimeoutSettings
+from idunno.models.timeouts import LOAD_S, TimeoutSettings
 from idunno.scheduler.state import gpu_room
 from idunno.scheduler.state.unconfined import is_trusted
 from idunno.scheduler.state.views import is_loading
 from idunno.sdfs.client.file_client import FileClient
 from idunno.worker.hosting.channels import ProcessChannels
+from idunno.worker.hosting.loads import ROOM_S
 from idunno.worker.storage.signatures import StoredSignature
 
 log = logging.getLogger("idunno.gateway")
@@ -64,6 +65,7 @@ class GatewayRoutes:
         self._machine, self._channels, self._store = machine, channels, store
         self._on_change = on_change
         self._versions: dict[str, dict[int, _VersionState]] = {}  # by model and number
+        self._targets: dict[str, list[str]] = {}  # of each model that has links
         self._reads, self._tasks = asyncio.Semaphore(READS_MAX), Tasks()
 
     def of(self, model: str) -> ModelRoute | None:
@@ -84,9 +86,12 @@ class GatewayRoutes:
         for gone in before.values():
             if gone.read_task is not None:
                 gone.read_task.cancel()
+        self._targets.pop(model, None)
         if not versions:
             return None
         self._versions[model] = versions
+        if targets := self._machine.configs.of(model).targets:
+            self._targets[model] = targets
         first, *others = map(self._build_route, versions.values())
         found = registry.rollout(model)
         rollout = (found.version, found.percent) if found is not None else retiring
@@ -101,8 +106,13 @@ class GatewayRoutes:
             has_rule=found is not None and bool(found.rule),
             owner=owner,
             owner_is_admin=is_admin,
+            links_wake_s=sum(map(self._target_wake_s, targets)),
             public_owners=hand_over.public_owners(self._machine, model),
         )
+
+    def callers_of(self, model: str) -> list[str]:
+        """The models with a link to this one. Their timeouts include its wake."""
+        return [caller for caller, targets in self._targets.items() if model in targets]
 
     def following_roster(self) -> list[str]:
         """The models whose routes depend on what the present nodes have, or predate an upgrade."""
@@ -150,15 +160,33 @@ class GatewayRoutes:
             may_vary=bool(record.access.secrets or record.custody or record.configured.has_varied),
             is_typed=version.is_typed,
             holders=tuple(ready),
-            stop_s=self._stop_s(record.model) if record.configured.has_volume else 0.0,
+            wake_s=self._wake_s(record, version.signature),
+            stop_s=self._stop_s(record) if record.configured.has_volume else 0.0,
         )
 
-    def _stop_s(self, model: str) -> float:
-        return WORK_S + stop_timeout_s(self._machine.configs.of(model).stop_timeout, has_volume=True)
+    def _stop_s(self, record: ModelRecord) -> float:
+        setting_s = self._machine.configs.of(record.model).stop_timeout
+        return WORK_S + stop_timeout_s(setting_s, has_volume=record.configured.has_volume)
+
+    def _wake_s(self, record: ModelRecord, signature: Signature | None) -> float:
+        """The time for the stop of its last process, for finding memory, and for its load."""
+        if not record.configured.sleep_after:
+            return 0.0
+        own_s = 0.0 if signature is None else signature.load_timeout_s
+        load_s = self._machine.configs.of(record.model).load_timeout or own_s or LOAD_S
+        return self._stop_s(record) + ROOM_S + load_s
+
+    def _target_wake_s(self, target: str) -> float:
+        if (record := self._machine.registry.find(target)) is None:
+            return 0.0
+        known = self._versions.get(target, {}).get(record.version)
+        return self._wake_s(record, None if known is None else known.signature)
 
     def _why_nowhere(self, record: ModelRecord) -> str:
         """Why its requests need not wait. They do wait for a volume's holder that restarts."""
         machine = self._machine
+        if record.configured.is_stopped:
+            return stopped_reason(record)
         if record.state == "failed":
             return ""
         if why := gpu_room.why_no_replica(machine, record):

@@ -41,6 +41,7 @@ from idunno.node.gateway.route_updates import RouteUpdates
 from idunno.node.gateway.sockets import addresses, is_open, listen, loopback_warnings
 from idunno.node.gateway.supervisor import GatewaySupervisor
 from idunno.node.gateway.user_calls import UserCalls
+from idunno.node.gateway.wakes import Wakes
 from idunno.node.system.context import NodeContext
 from idunno.sdfs.client.file_client import FileClient
 from idunno.worker.agent import Agent
@@ -92,6 +93,8 @@ class Serving:
         self.shares_port = platform.passes_sockets and not config.gateway_port
         self.invitations = GatewayInvitations(node, self.gateway, shares_port=self.shares_port)
         self._relay = Relay(node, self.gateway, wake=agent.wake)
+        self._wakes = Wakes(node, self.gateway, agent.wake)
+        self.gateway.on_wake = self._wakes.submit
         RpcPredictions(node, self.gateway, self.gateway.rpcs)
         self.take_pairs = AllStats(node, self.gateway.rpcs).take_pairs
         RouteUpdates(node, self.gateway.sync)
@@ -191,6 +194,7 @@ class Serving:
         await self.domain.stop()
         await self._certificate.stop()
         await self._relay.stop()
+        await self._wakes.stop()
         await self.gateway.stop()
         self._claims.close()
 

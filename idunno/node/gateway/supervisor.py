@@ -62,6 +62,8 @@ from idunno.gateway.control.messages import (
     RpcControl,
     RpcRequest,
     RpcResponse,
+    Wake,
+    Woken,
     encode,
     from_gateway,
 )
@@ -139,6 +141,7 @@ class GatewaySupervisor:
         self.on_failed_requests: Callable[[bytes], None] = lambda batch: None
         self.on_kept: Callable[[str, bytes], None] = lambda model, chunk: None
         """Gets the responses of tracked models."""
+        self.on_wake: Callable[[Wake], None] = lambda wake: None
         self.has_served_keyless = False
         """Whether any gateway of this run has served another machine without a key."""
         self._tasks = Tasks()
@@ -171,6 +174,10 @@ class GatewaySupervisor:
         if self._machine.registry.models() or self._machine.applications.each():
             self._start_ahead()
         self._tasks.begin(self._keep_running(), "gateway")
+
+    def request_start(self) -> None:
+        """Start the first gateway, if there has been none."""
+        self._start_requested.set()
 
     async def start_now(self, timeout_s: float = START_S) -> None:
         """Start the first gateway, if there has been none, and wait for it up to `timeout_s`."""
@@ -264,9 +271,12 @@ class GatewaySupervisor:
 
     def has_process(self, model: str, version: int, *, or_draining: bool = False) -> bool:
         """Whether a process of this node takes requests. A draining one finishes its streams."""
+        return self._packets is not None and self.is_loaded(model, version, or_draining=or_draining)
+
+    def is_loaded(self, model: str, version: int, *, or_draining: bool = False) -> bool:
+        """As `has_process`, but also while no gateway runs."""
         channels = (one for one in self._channels if (one.model, one.version) == (model, version))
-        is_withdrawn = self._drains.is_withdrawn
-        return self._packets is not None and any(or_draining or not is_withdrawn(one.number) for one in channels)
+        return any(or_draining or not self._drains.is_withdrawn(one.number) for one in channels)
 
     def route(self, model: str) -> ModelRoute | None:
         return self._gateway_routes.of(model)
@@ -297,10 +307,10 @@ class GatewaySupervisor:
         finally:
             self._pending_batches.pop(number, None)
 
-    def respond(self, predicted: Predicted, data: bytes) -> None:
-        """Return the response to a batch that the gateway had relayed."""
+    def respond(self, response: Predicted | Woken, data: bytes) -> None:
+        """Return the response to a relayed batch, or a wake, of the gateway."""
         if self._packets is not None:
-            self._outbox.put(predicted, [data])
+            self._outbox.put(response, [data])
 
     async def send_rpc(self, request: RpcRequest, data: bytes) -> None:
         """Wait until the gateway runs, knows all routes and has room. Raises Unavailable."""
@@ -517,7 +527,8 @@ class GatewaySupervisor:
         return self._clashes
 
     def route_changed(self, model: str) -> None:
-        self._unsent_models[model] = None
+        for name in (model, *self._gateway_routes.callers_of(model)):
+            self._unsent_models[name] = None
         self._sync_soon()
 
     # -- receiving ---------------------------------------------------------------------------------
@@ -569,6 +580,8 @@ class GatewaySupervisor:
                 self.has_served_keyless = True
             case RpcResponse() as rpc_response:
                 self.rpcs.receive(rpc_response, bytes(packet.data))
+            case Wake() as wake:
+                self.on_wake(wake)
             case Predict() as batch:
                 self._relay(batch, bytes(packet.data))
             case Predicted() as predicted:

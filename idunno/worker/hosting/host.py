@@ -23,7 +23,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from typing import Final
 
-from idunno.base.errors import Exhausted, IdunnoError, NotReady
+from idunno.base.errors import Exhausted, IdunnoError, LoadFailed, NotReady
 from idunno.base.tasks import for_each
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models.findings import findings_of
@@ -516,7 +516,9 @@ class ModelHost:
                 self._loader.record_failure(self.key, str(error))
             self._crashes += 1
             self._begin_backoff("died")
-            raise NotReady(f"model {self.assignment.model} could not be loaded: {without_lines(str(error))}") from error
+            raise LoadFailed(
+                f"model {self.assignment.model} could not be loaded: {without_lines(str(error))}"
+            ) from error
         self._memory_failures = 0
         self._on_loaded()
 

@@ -215,7 +215,7 @@ class Run:
         requests, self._requests = self._requests, []
         for request in requests:
             if not request.finished:
-                if self.plan.pairs is not None:
+                if self.plan.pairs is not None and not request.is_waking(self.applications.clock()):
                     self.plan.pairs.ended(request.version, None, is_mishap=True)
                 request.cancel()
 
@@ -301,7 +301,8 @@ class Run:
     def on_failed(self, request: _StageRequest, error: IdunnoError) -> None:
         if self._parent.finished:
             return
-        if self.plan.pairs is not None:
+        has_given_up = isinstance(error, DeadlineExceeded) and request.is_waking(self.applications.clock())
+        if self.plan.pairs is not None and not has_given_up:
             if isinstance(error, (*INVALID_ERRORS, ModelFailed)) and not request.failed_attempts:
                 self._plan_shadows(self.plan.stages[0], request, None)
             else:  # a replay could crash the other version too, or add to an overload
@@ -503,6 +504,7 @@ class _StageRequest(InferenceRequest):
         )
         self._run, self._source, self._parent, self.state, self.indices = run, source, parent, state, indices
         self._began, self.seconds, self.is_late = run.applications.clock(), 0.0, False
+        self.has_own_deadline, self.postponed_until = parent.has_own_deadline, self._began
         self._rollout: Run | None = None
         self.outputs = NO_OUTPUTS
         self.served = 0  # the version that has responded
@@ -547,6 +549,10 @@ class _StageRequest(InferenceRequest):
         else:
             self._run.applications.cache.cancel(self)
             self._run.applications.health.abandoned(self, self._run.applications.clock() - self._began)
+
+    def on_postponed(self, since: float, until: float) -> None:
+        self._began += until - since
+        self._parent.postpone(since, until)
 
     def done(self, response: Outputs) -> None:
         stats, self.seconds = self.state.stats, self._run.applications.clock() - self._began

@@ -83,7 +83,7 @@ class Shadow(InferenceRequest):
 
     def submit(self) -> None:
         applications, in_flight = self._applications, self._state.in_flight
-        self._began = applications.clock()
+        self._began = self.postponed_until = applications.clock()
         is_behind = bool(in_flight) and (len(in_flight) >= SHADOWS_MAX or self._began - in_flight[0] > SHADOW_LAG_S)
         route = applications.route(self.model, self.version)
         has_effects = route is not None and not route.may_replay
@@ -96,6 +96,9 @@ class Shadow(InferenceRequest):
         applications.shadow_bytes += self._size()
         self.content = self._state.packed(self._source, route)
         applications.backend.submit(self)
+
+    def on_postponed(self, since: float, until: float) -> None:
+        self._began += until - since
 
     def done(self, response: Outputs) -> None:
         stats, seconds = self._stats, self._applications.clock() - self._began

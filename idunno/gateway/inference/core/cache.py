@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError
-from idunno.gateway.inference.core.request import Backend, InferenceRequest, Outputs, digest
+from idunno.gateway.inference.core.request import Backend, InferenceRequest, ModelRoute, Outputs, digest
 
 BYTES_MAX: Final = 64 * 1024 * 1024
 ENTRY_BYTES_MAX: Final = BYTES_MAX // 16
@@ -41,8 +41,12 @@ class _MergedRequest(InferenceRequest):
 
     def __init__(self, cache: Cache, key: bytes, first: InferenceRequest, now: float) -> None:
         super().__init__(first.model, first.content, client=first.client, deadline=first.deadline)
-        self.version, self.values = first.version, first.values
+        self.version, self.values, self.has_own_deadline = first.version, first.values, first.has_own_deadline
         self._cache, self.key, self.members, self.started = cache, key, [first], now
+
+    def on_postponed(self, since: float, until: float) -> None:
+        for member in self.members:
+            member.postpone(since, until)
 
     def done(self, outputs: Outputs) -> None:
         self._cache.on_done(self, outputs)
@@ -75,7 +79,7 @@ class Cache:
             request.done(entry.outputs)
             return
         merged = self._in_flight.get(key)
-        if merged is not None and merged.deadline <= request.deadline:
+        if merged is not None and merged.deadline <= request.deadline and not _may_outlast(merged, request, route):
             merged.members.append(request)
             return
         merged = self._in_flight[key] = _MergedRequest(self, key, request, now)
@@ -130,3 +134,8 @@ class Cache:
         while self._size > BYTES_MAX:
             _, oldest = self._entries.popitem(last=False)
             self._size -= oldest.size
+
+
+def _may_outlast(merged: _MergedRequest, request: InferenceRequest, route: ModelRoute | None) -> bool:
+    """Whether a wake could postpone the one beyond the deadline of the other."""
+    return request.has_own_deadline and not merged.has_own_deadline and route is not None and route.wake_s > 0

@@ -157,6 +157,9 @@ class StepRequest(InferenceRequest):
         message = msgspec.structs.replace(self.content.message, offer=offer)
         self.content = msgspec.structs.replace(self.content, message=message)
 
+    def on_postponed(self, since: float, until: float) -> None:
+        self.call.request.postpone(since, until)
+
     def withdraw(self) -> None:
         self.finished = True
         self.call.calls.steps.pop(self, None)
@@ -181,7 +184,7 @@ class OpenCall:
             self.keep_s = 2 * self.timeout_s + PAUSE_S  # the trips of a chunk and of the next poll
         else:
             route = calls.backend.routes.get(request.model)
-            self.timeout_s = DEADLINE_S + (0.0 if route is None else route.timeout_s + route.restart_s)
+            self.timeout_s = DEADLINE_S + (0.0 if route is None else route.allowance_s)
             self.keep_s = self.timeout_s + 2 * GRACE_S
         self.id = self.events = self._attempts = 0
         self.note = ""  # on how its input was read, or on a wait for the model to load

@@ -52,6 +52,11 @@ class Meter:
         counts.waited_s += counts.waiting * (now - counts.since)
         counts.waiting, counts.since = rows, now
 
+    def stop_waiting(self, key: Key, now: float) -> None:
+        """What is in the queue from now on is no demand."""
+        if key in self._counts:
+            self.set_waiting(key, 0, now)
+
     def take(self, now: float) -> list[Demand]:
         """What was counted since the last call."""
         demands = []

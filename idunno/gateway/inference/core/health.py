@@ -3,7 +3,8 @@
 #
 # Rule 1: an exception in a model's code may be the caller's fault. A probe decides: a request that
 #         the model has answered before. It is sent only while most requests fail.
-# Rule 2: a request that may have effects is never sent again. Then faults alone decide.
+# Rule 2: a request that may have effects is never sent again, nor one to a model that sleeps. Then
+#         faults alone decide.
 # Rule 3: a cause is one of a few fixed texts, since an error may quote a row.
 # Rule 4: evidence is kept by route. Only a success of that route, or its probe, takes any away.
 from __future__ import annotations
@@ -153,7 +154,7 @@ class ModelHealth:
     ) -> bool:
         """Count a failure, and return whether it is a fault. `cause`: if the error hides it."""
         cause, route = cause or _cause_of(request, error), self._route(request.model, request.version)
-        if not cause or route is None:
+        if not cause or route is None or (cause == HANGS and request.is_waking(self._clock())):
             return False
         is_fault = _is_fault(cause, error, seconds) and not (cause == RAISES and self.can_probe(request))
         if route.state != "deployed":  # the registry shows why
@@ -287,7 +288,9 @@ class ModelHealth:
         if key.route != ROWS:
             return None
         sample, route = self._samples.get(key.model), self._route(key.model, key.version)
-        return sample if sample and route and route.may_replay and route.owner == sample.owner else None
+        if sample is None or route is None or route.wake_s:  # a probe would wake it, or keep it awake
+            return None
+        return sample if route.may_replay and route.owner == sample.owner else None
 
     def _drop_sample(self, model: str) -> None:
         if (sample := self._samples.pop(model, None)) is not None:

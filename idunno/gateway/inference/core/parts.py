@@ -20,7 +20,7 @@ class RequestPart(InferenceRequest):
         """`index`: its position among the parts. `first`: the number of its first row."""
         parent = split.request
         super().__init__(parent.model, content, client=parent.client, deadline=parent.deadline)
-        self.version, self.values = parent.version, parent.values
+        self.version, self.values, self.has_own_deadline = parent.version, parent.values, parent.has_own_deadline
         self._split, self._index, self._first_row, self._rows = split, index, first, content.rows
 
     @property
@@ -34,6 +34,9 @@ class RequestPart(InferenceRequest):
     @property
     def is_wanted(self) -> bool:
         return not self.parent.finished
+
+    def on_postponed(self, since: float, until: float) -> None:
+        self.parent.postpone(since, until)
 
     def done(self, outputs: Outputs) -> None:
         self.parent.trip = self.trip

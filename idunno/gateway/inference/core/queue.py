@@ -110,9 +110,12 @@ class Queue:
         """The number of queued requests. Each part of a split request counts."""
         return sum(one.count for one in self._all_requests() if not one.finished)
 
+    def unfinished(self) -> list[InferenceRequest]:
+        return [one for one in self._all_requests() if not one.finished]
+
     def clear(self) -> list[InferenceRequest]:
         """Remove all requests, and return the unfinished ones."""
-        unfinished = [one for one in self._all_requests() if not one.finished]
+        unfinished = self.unfinished()
         for subqueue in self._subqueues.values():
             subqueue.clients.clear()
         self._retries.clear()

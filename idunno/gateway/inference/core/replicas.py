@@ -5,6 +5,7 @@ Rule 1: a node whose gateway has announced a process over a link goes first. Onl
 Rule 2: a model is loaded for a batch only if every holder has refused it, or has been silent for
         long. One holder loads it, this node if it can.
 Rule 3: a refusal says nothing about the batch, which is offered to the next holder.
+Rule 4: a version that sleeps is not loaded for a batch. It is woken first (waking.py).
 """
 
 from __future__ import annotations
@@ -57,6 +58,8 @@ class Replicas:
         self.by_node: dict[str, Replica] = {}
         self.refusal: IdunnoError | None = None
         """Why the last relayed batch was refused, unless one has been served since."""
+        self.woken = ""
+        """The node that a wake has found to have a process, until a link or a batch tells more."""
 
     def update(self, holders: Iterable[str], announced: Mapping[str, tuple[int, int]]) -> None:
         """`announced`: how many processes each linked node has, and how many of them are stuck."""
@@ -68,6 +71,8 @@ class Replicas:
             replica.processes, replica.reported_stuck = announced.get(node, (1, 0))
             replica.is_announced = node in announced
             replica.cold_since = None
+        if self.woken in announced or self.woken not in self.by_node:
+            self.woken = ""
         if announced:
             self.refusal = None
 
@@ -78,11 +83,14 @@ class Replicas:
         """The other nodes that are neither absent nor have been silent."""
         return [node for node in self.by_node if node != self._me and self._suspects.get(node, 0.0) <= now]
 
-    def choose(self, now: float) -> Choice | None:
+    def choose(self, now: float, *, may_sleep: bool = False) -> Choice | None:
         """For a model that has no process on this node. None: the batch has to wait."""
         if linked := self.linked(now):
             replica = better_of_two(linked, now, self._rng)
             return None if replica is None else Choice(replica)
+        if may_sleep:
+            replica = self.by_node.get(self.woken)
+            return Choice(replica, is_relayed=True) if replica is not None and replica.has_room else None
         if warm := [replica for replica in self.by_node.values() if _may_have_process(replica, now)]:
             trusted = [one for one in warm if not one.stuck and self._suspects.get(one.node, 0.0) <= now]
             replica = better_of_two(trusted or warm, now, self._rng)
@@ -101,6 +109,8 @@ class Replicas:
         """A relayed batch has been refused, or else has reached a process."""
         self.refusal = refusal
         choice.replica.cold_since = None if refusal is None else now
+        if refusal is not None and choice.replica.node == self.woken:
+            self.woken = ""
         if refusal is None:
             for replica in self.by_node.values():
                 if replica.cold_since is not None and now - replica.cold_since > COLD_S:

@@ -33,6 +33,8 @@ RESPONSE_BYTES_MAX: Final = 256 * 1024 * 1024
 DEADLINE_S: Final = 30.0
 """The default timeout of a request. `deadline_s` adds the model's own call timeout."""
 DEADLINE_MAX_S: Final = DEADLINE_S + TIMEOUT_MAX_S
+JUST_WAKING_S: Final = 0.25
+"""A request that waits for a wake is postponed more often than this."""
 LOAD_WAIT_NOTE: Final = "the request waited {:.1f} s for the model to be loaded"
 _LOAD_WAIT: Final = re.compile(f"(; )?{LOAD_WAIT_NOTE.replace('{:.1f}', '[0-9.]+')}$")
 
@@ -166,7 +168,7 @@ class InferenceRequest:
 
     __slots__ = (
         *("client", "content", "deadline", "failed_attempts", "finished", "load_began", "model", "trip", "values"),
-        "version",
+        *("has_own_deadline", "postponed_until", "version", "wake_s"),
     )
 
     pin: Pin | None = None
@@ -205,11 +207,13 @@ class InferenceRequest:
         self.model, self.content = model, content
         self.client = client  # the unit of round robin in the queue: a connection
         self.deadline = deadline  # by the loop's clock
+        self.has_own_deadline = False  # its client has set it, so no wake moves it
         self.version = version  # 0: the serving version
         self.values = values  # JSON values, or else tensors
         # The backend owns the rest.
         self.failed_attempts = 0  # attempts in which the process died or was stuck
         self.load_began = 0.0  # when a node was first asked to load the model for it
+        self.wake_s = self.postponed_until = 0.0  # how long it has waited for wakes, and until when
         self.finished = False  # done, failed or cancelled
         self.trip: RoundTrip | None = None  # the latest attempt
 
@@ -225,6 +229,23 @@ class InferenceRequest:
     def health_route(self) -> Route:
         """The route for whose health it counts (health.py)."""
         return ROWS
+
+    def postpone(self, since: float, until: float) -> None:
+        """In this time it has waited for a wake (waking.py). Times that overlap count once."""
+        since = max(since, self.postponed_until)
+        if since < until:
+            self.postponed_until = until
+            self.wake_s += until - since
+            if not self.has_own_deadline:
+                self.deadline += until - since
+            self.on_postponed(since, until)
+
+    def on_postponed(self, since: float, until: float) -> None:
+        """Leave this time out of its latency, and postpone the requests that it stands for."""
+
+    def is_waking(self, now: float) -> bool:
+        """Whether it waits for a wake. If its client gives up then, the model has not failed."""
+        return self.wake_s > 0 and now - self.postponed_until < JUST_WAKING_S
 
     def done(self, outputs: Outputs) -> None:
         raise NotImplementedError
@@ -291,6 +312,10 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
     """Its processes on all nodes read and write blocks between the stages of an application."""
     stop_s: float = 0.0
     """With a volume: the longest stop of its process."""
+    wake_s: float = 0.0
+    """The longest that a request waits for its wake. 0: it does not sleep."""
+    links_wake_s: float = 0.0
+    """The same for all targets of its links together."""
 
     def of(self, version: int) -> ModelRoute | None:
         """The route of `version` (0: the serving version), or None if it is not served."""
@@ -318,6 +343,11 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
         return max(one.signature.timeout_s if one.signature is not None else 0.0 for one in (self, *self.others))
 
     @property
+    def allowance_s(self) -> float:
+        """How much longer than usual its requests may take."""
+        return self.timeout_s + self.restart_s + self.links_wake_s
+
+    @property
     def restart_s(self) -> float:
         """How much longer its requests wait, because no process serves while it stops and loads."""
         if not self.has_volume:
@@ -326,12 +356,16 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def deadline_s(routes: Iterable[ModelRoute | None]) -> float:
-    """The default timeout of a request to these models: the usual wait, plus each call timeout that
-    is set, plus the restarts of those with a volume."""
+    """The default timeout of a request to these models: the usual wait, plus their allowances."""
     known = [route for route in routes if route is not None]
     if any(route.is_stepwise for route in known):  # each of its steps has a timeout (calls.py)
         return DEADLINE_MAX_S
-    return min(DEADLINE_S + sum(route.timeout_s + route.restart_s for route in known), DEADLINE_MAX_S)
+    return min(DEADLINE_S + sum(route.allowance_s for route in known), DEADLINE_MAX_S)
+
+
+def wakes_s(routes: Iterable[ModelRoute | None]) -> float:
+    """What a timeout that cannot be postponed must allow for the wakes of these models."""
+    return sum(max(one.wake_s for one in (route, *route.others)) for route in routes if route is not None)
 
 
 def parts_of(content: PackedRows | Body) -> tuple[bytes | memoryview, ...]:

@@ -77,6 +77,9 @@ class WebStepRequest(InferenceRequest):
         self.call.may_repeat = signature is not None and is_declared(self.call.head, signature.route)
         self.is_unrepeatable = not self.call.may_repeat
 
+    def on_postponed(self, since: float, until: float) -> None:
+        self.call.request.postpone(since, until)
+
     def done(self, outputs: Outputs) -> None:
         self.call.on_outcome(self, outputs)
 

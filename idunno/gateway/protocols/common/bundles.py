@@ -79,6 +79,7 @@ class Bundle(ClientRequest):
             leader.service, leader.endpoint, first, object(), "", leader.began, "", leader.version, leader.values
         )
         self.deadline, self._leader, self._first, self._packer = leader.deadline, leader, first, packer
+        self.has_own_deadline = leader.has_own_deadline
         self._siblings: Siblings | None = siblings  # None: it is closed
         self._before, self._after = before, after
         self._requests, self._rows = [leader.request], [first.inputs[0]]
@@ -107,6 +108,10 @@ class Bundle(ClientRequest):
                 key.add_bundled(self.count - 1, is_rated=bool(self._leader.request.user))
             self.content = msgspec.structs.replace(self._first, inputs=(b"".join(self._rows),), rows=self.count)
             self.service.submit(self)
+
+    def on_postponed(self, since: float, until: float) -> None:
+        super().on_postponed(since, until)
+        self._leader.postpone(since, until)
 
     def done(self, outputs: Outputs) -> None:
         bodies = [] if outputs.note else self._leader.encode_rows(outputs)

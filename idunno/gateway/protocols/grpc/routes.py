@@ -81,8 +81,8 @@ class _Prediction(TensorPrediction):
     def submit(self, streaming: Streaming = "no") -> None:
         """The call's deadline replaces the default, and competes with the parameter `timeout`."""
         if (deadline := cast(Call, self.request).deadline) < math.inf:
-            has_timeout = self.deadline != self.started + self.endpoint.deadline_s
-            self.deadline = min(deadline, self.deadline if has_timeout else self.started + DEADLINE_MAX_S)
+            self.deadline = min(deadline, self.deadline if self.has_own_deadline else self.started + DEADLINE_MAX_S)
+            self.has_own_deadline = True
         super().submit(streaming)
 
     def send(self, writer: Writer, outputs: Outputs) -> None:

@@ -40,7 +40,7 @@ def endpoint_of(service: InferenceService, name: str) -> ModelEndpoint:
         signature = Signature(APPLICATION, own.inputs, (), schema=own.schema, training=own.training)
     route = replace(found.route, signature=signature, signature_pending=first is not None and first.signature_pending)
     endpoint = ModelEndpoint(route, found.stats, found.breaker, plan)
-    endpoint.deadline_s = found.deadline_s
+    endpoint.deadline_s, endpoint.wakes_s = found.deadline_s, found.wakes_s
     return endpoint
 
 

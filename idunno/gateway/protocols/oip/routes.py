@@ -234,6 +234,7 @@ class TensorPrediction(HttpPrediction):
         timeout_us, target = (self._parsed.parameters or {}).get("timeout"), self.request.target
         if isinstance(timeout_us, int) and timeout_us > 0:
             self.deadline = self.started + min(timeout_us, DEADLINE_MAX_S * 1e6) / 1e6
+            self.has_own_deadline = True
         offered = {} if oip.takes_requests(endpoint.route.signature) else oip.model_parameters(self._parsed)
         if b"?" in target:
             check_once(offered, query := of_query(target))

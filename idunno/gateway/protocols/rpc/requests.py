@@ -95,7 +95,7 @@ class _RpcPrediction(ClientRequest):
         self._rpcs, self._id, self._body, self.can_read_logs = rpcs, message.id, body, message.can_read_logs
         # An owner needs the model's own error, and a durable request passed when it was stored.
         self.skips_breaker = message.can_read_logs or message.is_replay
-        self.deadline = self.started + message.left_s
+        self.deadline, self.has_own_deadline = self.started + message.left_s, True
 
     def repack(self, endpoint: ModelEndpoint) -> Body:
         return self._body

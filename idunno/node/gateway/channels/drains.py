@@ -42,12 +42,12 @@ class ChannelDrains:
         self._closed: set[int] = set()  # those that were idle
         self._drains: list[_Drain] = []
         self._ids = itertools.count()
-        self._questions: dict[int, tuple[int, asyncio.Future[bool]]] = {}  # by id, each with its channel
+        self._checks: dict[int, tuple[int, asyncio.Future[bool]]] = {}  # by id, each with its channel
 
     def is_withdrawn(self, number: int) -> bool:
         """Whether the channel takes no new requests, or the gateway may just be closing it."""
-        is_in_question = any(asked == number for asked, _ in self._questions.values())
-        return number in self._drained or number in self._closed or is_in_question
+        is_being_checked = any(asked == number for asked, _ in self._checks.values())
+        return number in self._drained or number in self._closed or is_being_checked
 
     async def drain(self, channel: ProcessChannel, *, is_patient: bool) -> None:
         """As Listener.channel_closes."""
@@ -95,25 +95,25 @@ class ChannelDrains:
                 drain.timeout.reschedule(asyncio.get_running_loop().time() + drain.limit_s)
 
     def on_answer(self, message: ClosedIfIdle) -> None:
-        if message.id in self._questions and not (answer := self._questions[message.id][1]).done():
+        if message.id in self._checks and not (answer := self._checks[message.id][1]).done():
             answer.set_result(message.is_closed)
 
     def on_gateway_exit(self) -> None:
         for drain in self._drains:
             drain.ended.set()
-        for question in self._questions:
-            self.on_answer(ClosedIfIdle(question, is_closed=True))
+        for check in self._checks:
+            self.on_answer(ClosedIfIdle(check, is_closed=True))
 
     async def _ask(self, number: int) -> bool:
-        question = CloseIfIdle(next(self._ids), number)
-        if not self._send(question):  # not queued, or it could follow the channel's next opening
+        check = CloseIfIdle(next(self._ids), number)
+        if not self._send(check):  # not queued, or it could follow the channel's next opening
             return False
         answer: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-        self._questions[question.id] = number, answer
+        self._checks[check.id] = number, answer
         try:
             async with asyncio.timeout(DRAIN_S):
                 return await answer
         except TimeoutError:
             return False
         finally:
-            del self._questions[question.id]
+            del self._checks[check.id]

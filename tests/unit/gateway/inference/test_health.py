@@ -121,6 +121,15 @@ def test_bad_requests_are_counted_but_are_no_faults(rejection, share, has_served
     assert set(gateway.probes) <= {GOOD}
 
 
+def test_a_model_that_sleeps_gets_no_probe_and_is_judged_by_its_faults():
+    gateway = Gateway(wake_s=200)
+    gateway.send()
+    gateway.fault = CRASH
+    assert gateway.watch(30, gateway.send)[-1]
+    gateway.watch(900)
+    assert gateway.probes == []
+
+
 def test_refusals_of_the_circuit_breaker_are_faults_of_a_dead_model():
     gateway = Gateway()
     gateway.fault = CRASH

@@ -8,6 +8,9 @@ import msgspec
 import pytest
 
 from idunno.base.errors import Unavailable
+from idunno.coordinator.state_machine.schema.configs import ConfigRecord, ConfigTable
+from idunno.coordinator.state_machine.schema.records import Configured
+from idunno.models.hosted.config import ModelConfig
 from idunno.models.signature import encode
 from idunno.node.gateway import routes as gateway_routes
 from idunno.node.gateway.routes import GatewayRoutes
@@ -42,3 +45,17 @@ async def test_the_signature_is_read_from_the_store_and_nobody_waits_for_a_secon
     assert [(route.signature, route.signature_pending) for route in told] == [(None, False), (signature, False)]
     assert len(reads) == 2
     await routes.stop()
+
+
+def test_a_callers_route_has_the_wake_of_its_links_target() -> None:
+    registry = Registry()
+    target = msgspec.structs.replace(record(), model="db", configured=Configured(sleep_after=60))
+    registry.find = {"m": registry.record, "db": target}.get
+    machine = machine_with(registry)
+    settings = {"m": ModelConfig(links={"db": "db:80"}), "db": ModelConfig(load_timeout=1_000)}
+    machine.configs = ConfigTable(ConfigRecord(*one) for one in settings.items())
+    routes = GatewayRoutes(machine, ProcessChannels(), None, lambda model: None)
+    route = routes.of("m")
+    assert route.wake_s == 0
+    assert 1_000 < route.links_wake_s < 1_200
+    assert routes.callers_of("db") == ["m"]
