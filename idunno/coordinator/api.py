@@ -298,6 +298,7 @@ class StatusResponse(msgspec.Struct, AsDataclass, frozen=True):
     unsettled: list[str] | None = None
     # By node that has started in the last hour: the models that it has set up, but could not call.
     uncalled: dict[str, list[str]] = {}
+    models_stopped: int = 0  # how many of the "undeployed" in `models` are stopped
 
 
 class UpgradeNode(msgspec.Struct, AsDataclass, frozen=True):

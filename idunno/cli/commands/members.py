@@ -176,8 +176,10 @@ def _status_page(response: StatusResponse) -> None:
     def counts(values: dict[str, Any]) -> str:
         return ", ".join(f"{count} {name}" for name, count in values.items() if count) or "none"
 
-    loading = response.models_loading
-    models = response.models | {"undeployed": response.models.get("undeployed", 0) - loading, "loading": loading}
+    explained = {"loading": response.models_loading, "stopped": response.models_stopped}
+    models = (
+        response.models | {"undeployed": response.models.get("undeployed", 0) - sum(explained.values())} | explained
+    )
     lines: list[tuple[str, Any]] = [
         ("healthy", "yes" if response.healthy else f"no: {response.why}"),
         ("cluster", response.cluster),

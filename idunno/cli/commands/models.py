@@ -13,6 +13,7 @@ from idunno.cli.common import attention, render
 from idunno.cli.common.deployed import show_deployed
 from idunno.cli.common.options import ANY, BATCH, MODEL, Count, Section, command
 from idunno.cli.common.running import agree, can_ask, note, result, usage, work
+from idunno.features.life_cycle import cli as life_cycle
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -44,6 +45,33 @@ def restart(name: str) -> None:
     """
     nodes = work(lambda cluster: cluster.restart(name))
     result({"model": name, "nodes": nodes}, f"{name} restarted on {', '.join(nodes)}")
+
+
+@command("stop", section=Section.MODELS, brief="stop a model", example="idunno stop digits")
+@click.argument("name", type=MODEL, required=False, metavar="NAME")
+def stop(name: str | None) -> None:
+    """End all processes of the model NAME, and release its GPUs, until `idunno start NAME`.
+
+    Its versions, settings, host names and volume stay. Requests get 503, jobs wait, and deploys are
+    refused. To stop a local cluster, run `idunno down`.
+    """
+    if name is None:
+        raise usage("`stop` needs the NAME of a model: try `down` (stop a local cluster) or `cancel` (stop a job)")
+    info = work(lambda cluster: cluster.stop(name, told=note))
+    result(info, f"{name} is stopped until `idunno start {name}`")
+
+
+@command("start", section=Section.MODELS, brief="start a stopped model", example="idunno start digits")
+@click.argument("name", type=MODEL, required=False, metavar="NAME")
+def start(name: str | None) -> None:
+    """Start the model NAME after `idunno stop`, and wait until it serves.
+
+    To start a local cluster, run `idunno up`.
+    """
+    if name is None:
+        raise usage("`start` needs the NAME of a model: try `up` (start a local cluster) or `deploy` (serve a model)")
+    info = work(lambda cluster: cluster.start(name))
+    result(info, f"{name} version {info.version} serves")
 
 
 @command("undeploy", section=Section.MODELS, brief="delete a model", example="idunno undeploy digits")
@@ -85,7 +113,7 @@ def undeploy(name: str, if_unused: bool, delete_volume: bool, dry_run: bool, yes
 @click.option("--toml", "as_toml", is_flag=True, help="Print the signature of NAME as a model.toml.")
 def models(name: str | None, as_toml: bool) -> None:
     """List the models with their states and workers. With NAME, show that model's signature,
-    settings, batching, canary rule, drift and accuracy."""
+    settings, batching, canary rule, drift and accuracy, and why its last processes ended."""
     if name is not None:
         from idunno.cli.commands.signatures import show_signature
 
@@ -97,13 +125,13 @@ def models(name: str | None, as_toml: bool) -> None:
     columns: list[render.Column[ModelInfo]] = [
         "model",
         "version",
-        ("state", render.model_state),
+        ("state", life_cycle.state),
         ("workers", _serving),
         ("batch size", lambda row: row.batch_size or "auto"),
         "weight",
         "runtime",
         "owner",
-        "reason",
+        ("reason", life_cycle.reason),
     ]
     spare = ("reason", "runtime", "weight", "batch size", "owner")
     result([_model_json(row) for row in rows], lambda: render.table_of(rows, *columns, spare=spare, reason="reason"))
@@ -145,6 +173,7 @@ def _model_json(info: ModelInfo) -> dict[str, Any]:
         "gpus": info.gpus,
         "gpu_memory": info.gpu_memory,
         "replicas": info.replicas,
+        **life_cycle.json_fields(info),
     }
 
 
@@ -250,4 +279,4 @@ def explain(what: str) -> None:
     result(response, show)
 
 
-COMMANDS = [deploy, models, undeploy, rollback, restart, explain, assignments, rates, times, batch_size]
+COMMANDS = [deploy, models, undeploy, rollback, restart, stop, start, explain, assignments, rates, times, batch_size]

@@ -18,11 +18,12 @@ from idunno.base.errors import Conflict, InvalidArgument, NotFound
 from idunno.base.ids import APPLICATION_PREFIX, application_named
 from idunno.client.declarations import cluster_file
 from idunno.client.declarations.cluster_file import ClusterFile
-from idunno.client.declarations.configs import config_step
+from idunno.client.declarations.configs import config_step, split_off_sleep
 from idunno.client.declarations.current import claimed_names, own_name, tracking_of
 from idunno.client.declarations.datasets import dataset_steps
 from idunno.client.declarations.models import model_steps
 from idunno.client.declarations.steps import Change, Step, differences
+from idunno.client.declarations.stops import stays_stopped, stop_steps
 from idunno.client.deploy import removals
 from idunno.features.accuracy.api import TRACK, Track, Tracking
 from idunno.features.config.client import config_of
@@ -49,7 +50,7 @@ async def steps_to(
         file = cluster_file.read(await asyncio.to_thread(path.read_bytes))
     except InvalidArgument as error:
         raise InvalidArgument(f"{path}: {error}") from None
-    deployed = {info.model: info.state for info in await cluster.models()}
+    deployed = {info.model: info for info in await cluster.models()}
     listed = await cluster.applications()
     there = {one.name: one for one in listed if not one.trial}
     rollouts = {one.name for one in listed if one.trial}
@@ -59,24 +60,30 @@ async def steps_to(
     steps: list[Step] = []
     for name, entry in file.models.items():
         stored = await cluster._call(STORED_MODEL, ByVersion(name)) if name in deployed else None
-        has_failed = deployed.get(name) == "failed"
+        has_failed = name in deployed and deployed[name].state == "failed"
+        is_stopped = name in deployed and deployed[name].stopped
         changes = await model_steps(
             cluster,
             name,
             entry,
             path.parent,
             stored,
-            has_failed=has_failed,
+            has_failed=has_failed and not stays_stopped(entry, is_stopped),
             in_rollout=name in rollouts,
             keep_owner=keep_owner,
             told=told,
         )
         deploys = any(change.is_deploy for change in changes)
-        if step := await config_step(cluster, name, entry.config, stored, precedes_deploy=deploys):
+        around = await stop_steps(cluster, name, entry, is_stopped=is_stopped, deploys=deploys)
+        config, sleep = split_off_sleep(cluster, name, entry.config, stored)
+        steps = [*around.first, *steps]
+        if step := await config_step(cluster, name, config, stored, precedes_deploy=deploys):
             steps.append(step)
+        steps += around.before
         tracking = await _tracking_step(cluster, name, entry.track, stored)
         # A rule on accuracy needs the tracking, which needs the model.
         steps += filter(None, (tracking, *changes) if stored is not None and entry.rule else (*changes, tracking))
+        steps += (*sleep, *around.after)
     # A name with only settings is not pruned, but nothing can call it.
     named |= file.models.keys()
     served = {name: entry for name, entry in file.models.items() if entry.path or name in deployed}

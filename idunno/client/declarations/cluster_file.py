@@ -104,6 +104,8 @@ class ModelEntry(msgspec.Struct, frozen=True):
     """True fetches only if the serving version has no fetched files that fit."""
     warm: list[str] = []
     fetch_only: list[str] = []
+    stopped: bool | None = None
+    """As `idunno stop` and `start`. None leaves it as it is."""
     config: ModelConfig | None = None
     """All settings of the name. None leaves them as they are."""
 
@@ -150,6 +152,8 @@ class ModelEntry(msgspec.Struct, frozen=True):
         if not self.path and (self.access or self.project(Path()) != ProjectOptions()):
             raise ValueError("its app, packages, variables, secrets and network belong to a version: give its path too")
         self.needs.checked()
+        if self.config and self.config.sleep_after and (self.min_workers or self.gpus or self.gpu_memory):
+            raise ValueError("min_workers and reserved GPUs keep it loaded: remove them, or sleep_after")
         if self.rule:
             rules.parse(self.rule)
             if not self.canary:

@@ -16,6 +16,7 @@ from idunno.features.config.client.methods import change_config
 from idunno.features.domain.client import hosts_of
 from idunno.features.secrets.client.deploying import check_has_secrets
 from idunno.models.hosted.config import CONFIG_SINCE, ModelConfig, checked, entries, version_needed
+from idunno.models.hosted.replication import flag_against_sleep
 from idunno.scheduler.api.applications import StoredModel
 
 
@@ -48,6 +49,19 @@ async def config_step(
     request = ChangeConfig(model, given, new_request(), unset)
     change = Change("change" if current else "add", "config", model, differences(_items(current), _items(wanted)))
     return Step(change, partial(_store, client, request, precedes_deploy=precedes_deploy))
+
+
+def split_off_sleep(
+    client: Base, model: str, wanted: ModelConfig | None, stored: StoredModel | None
+) -> tuple[ModelConfig | None, list[Step]]:
+    """The settings that precede the model's own steps, and the step that follows them. A name can
+    sleep only once these have removed its minimum of workers, or its reserved GPUs."""
+    is_kept_loaded = stored is not None and flag_against_sleep(stored.needs.gpus, stored.settings.workers_min)
+    if wanted is None or not wanted.sleep_after or not is_kept_loaded:
+        return wanted, []
+    request = ChangeConfig(model, ModelConfig(sleep_after=wanted.sleep_after), new_request())
+    change = Change("change", "config", model, differences({}, _items(request.given)))
+    return msgspec.structs.replace(wanted, sleep_after=0), [Step(change, partial(change_config, client, request, None))]
 
 
 def _items(config: ModelConfig) -> dict[str, object]:

@@ -64,7 +64,9 @@ async def export(cluster: Client, path: str | os.PathLike[str] | None, models: s
         with suppress(PermissionDenied):  # a comment says so
             entries[info.model], may_see = replace(entries[info.model], track=await tracking_of(cluster, stored)), True
         owners[f"model {info.model}"] = stored.owner
-        omitted += omissions.of_model(stored, rollouts.get(info.model), may_see_tracking=may_see)
+        omitted += omissions.of_model(
+            stored, rollouts.get(info.model), may_see_tracking=may_see, is_stopped=info.stopped
+        )
     served = set(entries)
     for name, owner in (await claimed_names(cluster, deployed)).items():
         entries[name] = ModelEntry(config=await config_of(cluster, name))
@@ -163,7 +165,8 @@ async def _model_entry(
         replicas.choice_for(spec).replication, spec.counts
     ):
         omitted.append("its replicas; in another cluster, they need `workers = N`")
-    return replace(entry, config=config or None), [f"model {info.model}: {what}" for what in omitted]
+    entry = replace(entry, config=config or None, stopped=info.stopped or None)
+    return entry, [f"model {info.model}: {what}" for what in omitted]
 
 
 async def _with_needs(cluster: Client, entry: ModelEntry, stored: StoredModel) -> ModelEntry:

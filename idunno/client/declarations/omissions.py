@@ -26,7 +26,9 @@ def commented_tables(title: str, file: ClusterFile) -> str:
     return commented(title, cluster_file.write(file).split("\n")[:-1]) if file.applications or file.schedules else ""
 
 
-def of_model(stored: StoredModel, rollout: Application | None, *, may_see_tracking: bool) -> Iterator[str]:
+def of_model(
+    stored: StoredModel, rollout: Application | None, *, may_see_tracking: bool, is_stopped: bool
+) -> Iterator[str]:
     name, serving = stored.settings.model, stored.settings.version
     tried = rollout.variants()[-1] if rollout is not None else None
     if not stored.versions:
@@ -48,7 +50,7 @@ def of_model(stored: StoredModel, rollout: Application | None, *, may_see_tracki
         yield f"model {name}: the values of {some_of(stored.access.env_file)}; put them into its env_file"
     if stored.has_description:
         yield f"model {name}: its description"
-    if stored.unloaded_by:
+    if stored.unloaded_by and not is_stopped:
         yield f"model {name}: that {stored.unloaded_by} has unloaded it"
 
 

@@ -16,7 +16,7 @@ from idunno.client.serving.signatures import check_reference
 from idunno.client.sources.provenance import Resolved
 from idunno.features.accuracy.api import ACCURACY, GetAccuracy
 from idunno.features.canary.core import rules
-from idunno.features.config.client import config_of
+from idunno.features.config.client import config_for_deploy
 from idunno.features.machines import client as machines
 from idunno.features.network.api import CHECK_PORTS, CheckPorts, PortRefusals
 from idunno.features.secrets.client.deploying import Provisions, provisions_of
@@ -24,6 +24,7 @@ from idunno.models.fetched.fitting import Misfit
 from idunno.models.findings import Gain, Refusal
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.network import remedy
+from idunno.models.hosted.replication import check_may_sleep
 from idunno.models.hosted.volumes import check_one_process
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel, kind
@@ -41,7 +42,9 @@ class Checked(NamedTuple):
 async def check_request(client: Base, request: DeployRequest) -> Checked:
     """Raises InvalidArgument, Incompatible, NotFound, Conflict, PermissionDenied, OSError."""
     rule = await checked_rule(client, request.model, request.rollout.rule)
-    config = await config_of(client, request.model)
+    config = await config_for_deploy(client, request.model)
+    if config.sleep_after:
+        check_may_sleep(request.model, "the new version", request.needs.gpus, request.counts.minimum)
     if config.volumes:
         check_one_process(
             request.model, request.counts, is_trial=request.rollout.is_trial, is_strict=request.rollout.strict

@@ -16,11 +16,12 @@ from idunno.client.deploy import removals
 from idunno.client.deploy.setup_progress import reporting_setup
 from idunno.client.serving.applications import applications_calling
 from idunno.client.serving.model_files import new_owner_in_words, owner_of
-from idunno.features.config.client import stored_config
+from idunno.features.config.client import config_of, stored_config
 from idunno.features.streams.api import STREAMS
-from idunno.features.volumes.client import volumes_of
+from idunno.features.volumes.client import copy_last_writes, volumes_of
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.replication import WorkerCounts
+from idunno.models.hosted.stopping import STOP_SINCE
 from idunno.scheduler.api.applications import (
     CONFIGURE,
     PROMOTE,
@@ -36,6 +37,7 @@ from idunno.scheduler.api.calls import (
     GET_MODEL,
     MODELS,
     ROLLBACK,
+    SET_STOPPED,
     UNDEPLOY,
     BatchSize,
     ByModel,
@@ -43,6 +45,7 @@ from idunno.scheduler.api.calls import (
     ListModels,
     ModelInfo,
     RollbackModel,
+    StopModel,
     UndeployModel,
     gpu_outage_in_words,
 )
@@ -256,6 +259,49 @@ class Models(Base):
             log.warning("warning: an outage of %s begins: its only replica stops, and loads again on its GPU", model)
         async with reporting_kills(self, model, log.warning):
             return (await self._call(RESTART, ByModel(model), self._deadline(RESTART_S))).nodes
+
+    async def stop(self, model: str, *, told: Callable[[str], None] | None = None) -> ModelInfo:
+        """End all processes of a model and release its GPUs, until `start`. Waits for their exit.
+
+        Its versions, settings, host names and volume stay. Requests fail at once with NotReady,
+        jobs wait, and deploys are refused. This is idempotent. `told` gets warnings, which are
+        logged by default. Raises NotFound, PermissionDenied, Conflict (a deploy is under way).
+
+        >>> await cluster.stop("digits")
+        >>> await cluster.start("digits")
+        """
+        from idunno.features.refusals.client import warn_of_changed_files
+        from idunno.features.stops.client import awaiting_exits
+
+        warn = told or log.warning
+        await self._check_upgraded(STOP_SINCE, "stopping a model")
+        await warn_of_changed_files(self, model, warn)
+        async with awaiting_exits(self, model, warn, self._deadline(DEPLOY_S)):
+            info = await self._change_routes(SET_STOPPED, StopModel(model, True, new_request()))
+        await copy_last_writes(self, model, warn)
+        return info
+
+    async def start(self, model: str) -> ModelInfo:
+        """Start a model that was stopped, and wait until it serves. This is idempotent.
+
+        Raises NotFound, PermissionDenied, Conflict (no node or GPU is free for it, so it stays
+        stopped), ModelFailed, DeadlineExceeded (it may still succeed).
+
+        >>> (await cluster.start("digits")).state
+        """
+        from idunno.client.deploy.waiting import until_deployed, until_loaded
+        from idunno.models.timeouts import GPU_LOAD_S
+
+        await self._check_upgraded(STOP_SINCE, "starting a model")
+        load_s, deadline = (await config_of(self, model)).load_timeout, self._deadline(DEPLOY_S)
+        info = await self._call(SET_STOPPED, StopModel(model, False, new_request()), deadline)
+        deadline.extend_default(load_s or (GPU_LOAD_S if info.gpus else 0.0))
+        async with reporting_setup(
+            self, model, info.version, deadline, log.info, log.warning, (), shows_log=bool(info.gpus)
+        ):
+            info = await until_deployed(self, info, deadline, None)
+            await until_loaded(self, model, deadline)
+        return info
 
     async def rollback(self, model: str, to: int | None = None) -> ModelInfo:
         """Roll back to the previous version, or to version `to`, and wait until it serves.

@@ -9,7 +9,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, NotFound
+from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, ModelFailed, NotFound
 from idunno.client.connection.base import POLL_PAUSE_S, Base, Deadline
 from idunno.client.deploy.reporting import report_signature
 from idunno.client.deploy.request import Listener
@@ -32,7 +32,8 @@ from idunno.models.kinds import FoundModel
 from idunno.models.known.credentials import redacted
 from idunno.planner.runs.options import ProjectOptions
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
-from idunno.scheduler.api.calls import GET_MODEL, DeployModel, GetModel, ModelInfo
+from idunno.scheduler.api.calls import GET_MODEL, ByModel, DeployModel, GetModel, ModelInfo
+from idunno.scheduler.api.setup import TRY_LOAD
 
 if TYPE_CHECKING:
     from idunno.client.deploy.planning import VersionPlan
@@ -101,6 +102,8 @@ async def until_deployed(
         if info.state == "deployed" and not info.rolling:
             await client._spread_news()
             return info
+        if info.stopped:
+            raise Conflict(f"{info.model} was stopped meanwhile: `idunno start {info.model}` starts it")
         if info.state == "failed":
             why = shortened(_why(info), FAILURE_CHARS)
             error = ModelFailed(f"{info.model} version {version} failed: {why}; correct that and deploy it again")
@@ -116,6 +119,15 @@ async def until_deployed(
         if new == info:
             await asyncio.sleep(POLL_PAUSE_S)
         info = new
+
+
+async def until_loaded(client: Base, model: str, deadline: Deadline) -> None:
+    """For a start, since the settings or files may have changed during the stop. Raises
+    ModelFailed, DeadlineExceeded."""
+    while waits_for := (await client._call(TRY_LOAD, ByModel(model))).waits_for:
+        if deadline.remaining_s <= 0:
+            raise DeadlineExceeded(f"{model} is started, but not loaded after {deadline.total_s:g} s: {waits_for}")
+        await asyncio.sleep(POLL_PAUSE_S)
 
 
 async def _is_repeated_by(client: Base, sent: DeployModel, version: int) -> bool:

@@ -95,5 +95,6 @@ async def _serving(client: Base, model: str, deadline: Deadline) -> ModelInfo:
         known = sorted(found.model for found in (await client._call(MODELS, ListModels(), deadline)).models)
         names = ", ".join(known[:20]) if known else "none"
         raise NotFound(f"there is no model {model!r}; the models are: {names}; see `idunno deploy --help`") from None
-    check_deployed(info)
+    if not info.stopped:  # else the job waits for its start
+        check_deployed(info)
     return info

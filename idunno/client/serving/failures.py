@@ -73,6 +73,8 @@ _ROWS: Final = msgspec.json.Decoder(_Row)
 
 def check_deployed(info: ModelInfo) -> None:
     """Raises NotReady, with the reason."""
+    if info.stopped:
+        raise NotReady(f"model {info.model} is stopped: run `idunno start {info.model}`")
     if info.state != "deployed":
         why = f" ({shortened(info.reason)})" if info.reason else ""
         state = "has failed" if info.state == "failed" else "is loading" if info.loading else f"is {info.state}"

@@ -381,12 +381,13 @@ def _check_no_deploy(machine: MachineState, model: str) -> None:
 
 def _start(machine: MachineState, model: str, nodes: tuple[NodeId, ...]) -> Done:
     serving = machine.registry.get(model)
-    if not serving.configured.is_stopped:
+    if not serving.unloaded_by:  # one that is only unloaded starts too
         return Done(changed=False)
     for node in nodes:
         machine.roster.node(node)
     for record in machine.registry.versions(model):
-        _reset(machine, record, stopped_by="")
+        if record.unloaded_by:
+            _reset(machine, record, stopped_by="")
     if machine.registry.get(model).state != "failed":
         for node in nodes:
             machine.registry.assign(model, serving.version, node, machine.roster.name, machine.now_ms)

@@ -62,6 +62,7 @@ def rollback_version(machine: MachineState, model: str, copy: VolumeCopy) -> int
         raise NotFound(f"the version of copy {copy.number} is not known, or cannot serve: see `idunno models {model}`")
     if version is machine.registry.get(model):
         return 0
+    machine.registry.check_not_stopped(model)
     check_no_jobs(machine, model)
     return copy.version
 

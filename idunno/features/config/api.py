@@ -37,6 +37,7 @@ class StoredConfig(msgspec.Struct, frozen=True):
     owner: str = ""  # "": the name is free
     fields: dict[str, Any] = {}  # of a ModelConfig, to which later releases may add some
     replaced_secrets: list[str] = []  # those of a handed-over serving version that have the values of the name
+    is_stopped: bool = False
 
     @property
     def config(self) -> ModelConfig:

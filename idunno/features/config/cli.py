@@ -39,6 +39,7 @@ class _Changes(TypedDict, total=False):
     load_timeout: str
     request_timeout: str
     stop_timeout: str
+    sleep_after: str
     allow_images: bool
     unset: tuple[str, ...]
 
@@ -104,6 +105,12 @@ class _Changes(TypedDict, total=False):
     type=TEXT,
     metavar="SECONDS",
     help="The time for a process's shutdown, up to 1800. Default: 30, or 120 with a volume.",
+)
+@click.option(
+    "--sleep-after",
+    type=TEXT,
+    metavar="DURATION",
+    help="End its processes when it has been idle this long, such as 15m, up to 30d. The next request wakes it.",
 )
 @click.option("--allow-images", is_flag=True, help="Let its owners, such as CI, deploy containers. For admins.")
 @repeated("--unset", metavar="KEY", help="Remove a setting, such as memory or env.THRESHOLD. May be repeated.")

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Final
 
-from idunno.base.errors import IdunnoError, ModelFailed
+from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed
 from idunno.base.tasks import abandon
 from idunno.client.connection.base import Base, Deadline, log
 from idunno.features.stops.api import STOPS, AskStops, KilledProcess, StopReport
@@ -38,6 +39,18 @@ async def reporting_kills(
     await watch.await_stops()
 
 
+@asynccontextmanager
+async def awaiting_exits(
+    client: Base, model: str, warn: Callable[[str], None], deadline: Deadline
+) -> AsyncIterator[None]:
+    """As `reporting_kills`, for a change that stops all its processes. It also waits for their
+    drains. Raises DeadlineExceeded."""
+    watch = _Watch(client, model, warn, deadline)
+    yield
+    if not await watch.await_stops(drain_s=math.inf):
+        raise DeadlineExceeded(f"{model} is stopped, but not all its processes have exited yet: run this again to wait")
+
+
 class _Watch:
     """The stops since a command began."""
 
@@ -52,13 +65,16 @@ class _Watch:
             await asyncio.sleep(FOLLOW_S)
             await self.check()
 
-    async def await_stops(self) -> None:
+    async def await_stops(self, drain_s: float = DRAIN_S) -> bool:
+        """Returns whether all are over."""
         began_s = self._now_s()
         while True:
             report, waited_s = await self.check(), self._now_s() - began_s
-            limit_s = STOP_TIMEOUT_MAX_S + DRAIN_S if report.signalled else DRAIN_S if report.draining else 0.0
+            if not (report.signalled or report.draining):
+                return True
+            limit_s = STOP_TIMEOUT_MAX_S + drain_s if report.signalled else drain_s
             if waited_s >= limit_s or self._deadline.remaining_s <= 0:
-                return
+                return False
             await asyncio.sleep(min(POLL_S + waited_s / 10, FOLLOW_S))
 
     async def check(self) -> StopReport:

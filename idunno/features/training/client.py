@@ -13,6 +13,7 @@ from idunno.base.errors import Cancelled, DeadlineExceeded, IdunnoError, Invalid
 from idunno.base.ids import begun_by, check_label
 from idunno.client.connection.base import TRANSFER_S, Base, new_request
 from idunno.client.serving.model_files import discard_model, displaced_owner, new_owner_in_words, put_model
+from idunno.features.config.client import config_for_deploy
 from idunno.features.training.api import (
     CANCEL_TRAINING,
     ENDED,
@@ -72,6 +73,7 @@ class Trainings(Base):
         given = await asyncio.to_thread(_given, Path(script), Path(requirements) if requirements else None, paths)
         if keep_owner:
             await self._check_upgraded(7, "keeping a model's owner")
+        await config_for_deploy(self, model)  # a stopped name is refused before the upload
         training, owner = PREFIX + new_request(), await displaced_owner(self, model)
         files = await put_model(self, model, training, FoundModel("", given), deadline, sent)
         try:

@@ -1,9 +1,13 @@
-"""The times of a process's orderly stop: see `idunno docs config`."""
+"""The times of a process's orderly stop, and stopped deployments: see `idunno docs config`."""
 
 from __future__ import annotations
 
 from typing import Final
 
+from idunno.base.errors import Conflict
+
+STOP_SINCE: Final = 11
+"""The state machine version that brought `idunno stop`."""
 WORK_S: Final = 60.0
 """For open requests and background work, before the signal."""
 STOP_TIMEOUT_S: Final = 30
@@ -19,3 +23,8 @@ def stop_timeout_s(setting_s: int, *, has_volume: bool, grace_s: float = 0.0) ->
     """The wait after the signal. `setting_s`: 0 if unset. `grace_s`: that of a Compose file."""
     default_s = VOLUME_STOP_TIMEOUT_S if has_volume else STOP_TIMEOUT_S
     return min(max(setting_s or default_s, grace_s), STOP_TIMEOUT_MAX_S)
+
+
+def stopped_error(model: str) -> Conflict:
+    """The refusal of a change that would run a stopped deployment."""
+    return Conflict(f"{model} is stopped: first run `idunno start {model}`")

@@ -8,7 +8,7 @@
 # Rule 4: notifications send an entry's title and command, so these hold names, but no error text.
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from itertools import chain
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -45,6 +45,7 @@ KINDS: Final = {
     "model-setup": ("setups of models fail on single machines", "idunno models"),
     "model-crashes": ("models crash often", "idunno top"),
     "model-settings": ("models run with earlier settings", "idunno models"),
+    "state-lost": ("apps have lost their state for lack of memory", "idunno assignments"),
     "model-workers": ("models have too few workers", "idunno models"),
     "volume-full": ("volumes are full", "idunno volume ls"),
     "volume-copy": ("volumes cannot be copied", "idunno volume ls"),
@@ -69,6 +70,8 @@ KINDS: Final = {
     "notification": ("targets of notifications fail", "idunno notify ls"),
 }
 """The kinds in the order of the list, each with the title and command of an entry for many."""
+_OF_DATA: Final = ("volume-down", "volume-copy")
+"""The kinds that also count for a stopped model, since its files are at risk."""
 
 
 class UnreadyModel(NamedTuple):
@@ -104,11 +107,19 @@ def attention(
         *(_unready(model) for model in waiting if model.serving or model.model not in retried),
         *map(_broken, seen.broken),
         *(_rolled_back(report, at) for report, at in seen.rolled_back if now - at < ROLLED_BACK_S),
-        *(_halted(one) for one in status.streams if one.reason),
+        *(_halted(one) for one in status.streams if one.reason and not _awaits_start(one, seen.stopped)),
         *_schedule_problems(seen.schedules),
         *_machine_problems(status, members),
         *seen.reported,
     ]
+
+
+def except_of_stopped(entries: Iterable[Attention], stopped: Container[str]) -> list[Attention]:
+    return [entry for entry in entries if entry.model not in stopped or entry.kind in _OF_DATA]
+
+
+def _awaits_start(stream: StreamInfo, stopped: Container[str]) -> bool:
+    return stream.state == "waiting" and stream.model in stopped
 
 
 def shortened(entries: Sequence[Attention]) -> list[Attention]:

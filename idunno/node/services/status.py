@@ -29,6 +29,7 @@ from idunno.coordinator.messages import KNOWN_MEMBERS, KnownMembers
 from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.applications import variants
+from idunno.coordinator.state_machine.schema.records import ModelRecord
 from idunno.features.canary.service import rolled_back
 from idunno.features.health.core import merged
 from idunno.features.health.service.exchange import HealthExchange
@@ -41,7 +42,14 @@ from idunno.features.volumes.core.problems import volume_problems
 from idunno.membership.detector import Membership
 from idunno.node.compat import NodeReleases
 from idunno.node.members.known_members import MemberDirectory
-from idunno.node.services.attention import BrokenApplication, UnreadyModel, lacking_gpus, lacking_workers, refused_clone
+from idunno.node.services.attention import (
+    BrokenApplication,
+    UnreadyModel,
+    except_of_stopped,
+    lacking_gpus,
+    lacking_workers,
+    refused_clone,
+)
 from idunno.node.services.dataset_warnings import dataset_warnings
 from idunno.node.services.status_report import (
     BLOCKS_SHOWN_MAX,
@@ -266,6 +274,8 @@ class StatusService:
         reported += failing_targets(machine.secrets)
         schedules = list(self._schedules_for(actor))
         reported += dataset_warnings(machine.ledger, schedules, actor, self._node.now_ms())
+        stopped = {one.model for one in machine.registry.each() if one.configured.is_stopped}
+        reported = except_of_stopped(reported, stopped)
         return StatusInputs(
             cluster=machine.roster.cluster,
             me=self._node.driver.me,
@@ -277,8 +287,9 @@ class StatusService:
             view={member.node: member for member in self._membership.view()},
             files=machine.namespace.files,
             stored_bytes=dict(machine.namespace.usage.by_kind),
+            stopped=stopped,
             models_loading=sum(map(is_loading, machine.registry.models())),
-            models=dict(Counter(model.state for model in machine.registry.models())),
+            models=dict(Counter(map(_counted_state, machine.registry.models()))),
             tasks={"ready": tasks.ready, "success": tasks.success, "failed": tasks.failed},
             rates=self._scheduler.rates(),
             stopped_applying=self._node.driver.problem or "",
@@ -300,9 +311,16 @@ class StatusService:
         )
 
 
+def _counted_state(record: ModelRecord) -> str:
+    """A stopped model does not count as failed, even if its only deploy has."""
+    return "undeployed" if record.configured.is_stopped else record.state
+
+
 def unready_models(machine: ClusterStateMachine) -> Iterator[UnreadyModel]:
     for serving in machine.registry.models():
         if fitting.why_volume_is_away(machine, serving.model):  # that has an entry of its own
+            continue
+        if serving.configured.is_stopped:
             continue
         rollout = machine.registry.rollout(serving.model)
         tried = machine.registry.version(serving.model, rollout.version) if rollout is not None else None
@@ -329,7 +347,7 @@ def broken_applications(machine: ClusterStateMachine) -> Iterator[BrokenApplicat
         faults = {
             one.model: why_not_called(machine, one.model, is_awaited=one.model in awaited) for one in variants(record)
         }
-        if any(faults.values()):
+        if any(why for model, why in faults.items() if model in awaited or not machine.registry.is_stopped(model)):
             is_serving = all(
                 (any if stage.mode == "split" else all)(
                     not faults[one.model] for one in stage.variants if not one.shadow

@@ -7,7 +7,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from operator import attrgetter
 from typing import Final
 
@@ -71,6 +71,7 @@ class StatusInputs(msgspec.Struct, frozen=True):
     unready: Sequence[UnreadyModel] = ()
     rolled_back: Sequence[tuple[CanaryReport, float]] = ()  # each with its time
     models_loading: int = 0
+    stopped: Collection[str] = ()  # the models that `idunno stop` has stopped
     stored_bytes: dict[str, int] = {}
     streams: Sequence[StreamInfo] = ()
     broken: Sequence[BrokenApplication] = ()
@@ -156,6 +157,7 @@ def status(seen: StatusInputs, *, every_problem: bool = False) -> StatusResponse
         copies_missing=extra.copies_missing,
         models=seen.models,
         models_loading=seen.models_loading,
+        models_stopped=len(seen.stopped),
         queue=tasks,
         rates=seen.rates,
         lag=extra.lag,

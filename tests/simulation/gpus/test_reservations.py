@@ -9,7 +9,8 @@ from functools import partial
 
 import pytest
 
-from idunno.base.errors import IdunnoError, NotReady
+from idunno.base.errors import Conflict, IdunnoError, NotReady
+from idunno.client.deploy.models import Models
 from idunno.client.serving.predictions import Predictions
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
 from idunno.coordinator.state_machine.schema.commands import Promote, SetApplication
@@ -17,7 +18,7 @@ from idunno.coordinator.state_machine.schema.configs import SetConfig
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.node.services.attention import lacking_gpus
-from idunno.scheduler.api.calls import GET_MODEL, UNDEPLOY, GetModel, UndeployModel
+from idunno.scheduler.api.calls import GET_JOB, GET_MODEL, UNDEPLOY, GetJob, GetModel, UndeployModel
 from idunno.wire.calls import Actor, Role
 from tests.simulation.clients import Client
 from tests.simulation.fakes.engines import LOAD_S, Driver, cards_of
@@ -440,5 +441,50 @@ def test_no_card_is_given_twice_under_deploys_and_faults(seed: int) -> None:
             )
 
         await world.until(lambda: world.leader() and is_settled(), "one container for each replica", 200)
+
+    site.run(story)
+
+
+async def switch(site, verb, model):
+    method = getattr(Models(site.admin.session, site.admin.files, 120.0), verb)
+    return await site.admin.inside(partial(method, model))
+
+
+@pytest.mark.parametrize("needs", [WHOLE, StatedNeeds()], ids=["gpu", "cpu"])
+def test_a_job_waits_through_a_stop_and_a_new_leader(needs) -> None:
+    site = Site("stop", 1, 0, 0)
+    world, jobs = site.world, site.cluster.promises.jobs
+
+    async def story() -> None:
+        for machine in world.machines:
+            machine.cost.query_s = 1.0
+        assert await site.deploy("model", needs=needs)
+        running = site.admin.inside(partial(site.admin.run_job, "model", 60, 2))
+        await world.until(lambda: any(one.info.done for one in jobs.values()), "the first rows", 200)
+        (job,) = jobs
+        assert (await switch(site, "stop", "model")).stopped
+        await site.serves("model", [])
+        with pytest.raises(NotReady, match="idunno start model"):
+            await site.user.inside(partial(site.predict, "model"))
+
+        assert await site.deploy("other")  # on the only card
+        await world.stop(name := world.leader().name)
+        await world.has_leader()
+        world.start(name)
+        waiting = await site.call(GET_JOB, GetJob(job))
+        await asyncio.sleep(10)
+        later = await site.call(GET_JOB, GetJob(job))
+        assert (later.state, later.done) == ("running", waiting.done)
+        assert "idunno start model" in later.reason
+        assert not site.state.registry.get("model").workers
+
+        if needs is WHOLE:
+            with pytest.raises(Conflict):
+                await switch(site, "start", "model")
+            await switch(site, "stop", "other")
+        assert (await switch(site, "start", "model")).state == "deployed"
+        assert await site.user.inside(partial(site.predict, "model")) == 1
+        await running
+        assert (jobs[job].info.state, jobs[job].info.errors) == ("success", 0)
 
     site.run(story)

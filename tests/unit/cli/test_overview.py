@@ -23,7 +23,7 @@ def test_everyday_commands_come_first(idunno: Terminal) -> None:
     assert {"up", "try", "deploy", "predict", "infer"} <= set(" ".join(lines[first + 1 : first + 5]).split())
 
 
-@pytest.mark.parametrize(("columns", "lines"), [(80, 57), (200, 57), (50, 99)])
+@pytest.mark.parametrize(("columns", "lines"), [(80, 58), (200, 58), (50, 101)])
 def test_the_overview_fits_a_terminal_and_cuts_nothing(
     idunno: Terminal, monkeypatch: pytest.MonkeyPatch, columns: int, lines: int
 ) -> None:
@@ -51,8 +51,7 @@ def test_commands_below_a_command_are_told_in_whole_sentences(idunno: Terminal) 
         ("ps", "jobs"),
         ("run", "predict"),
         ("rm", "undeploy"),
-        ("stop", "down"),
-        ("start", "up"),
+        ("kill", "down"),
         ("batch", "infer"),
         ("score", "infer"),
     ],
@@ -61,6 +60,13 @@ def test_a_command_of_another_tool_points_to_ours(idunno: Terminal, guess: str, 
     for outcome in (idunno(guess, "digits", "--port", "1"), idunno("shell", stdin=f"help {guess}\n")):
         assert outcome.status == 2
         assert f"`{meant}` ({BRIEFS[meant]})" in outcome.error
+
+
+@pytest.mark.parametrize(("command", "meant"), [("stop", "down"), ("start", "up")])
+def test_stop_and_start_without_a_name_point_to_the_commands_for_a_cluster(idunno, command, meant) -> None:
+    outcome = idunno(command)
+    assert outcome.status == 2
+    assert f"`{meant}` ({BRIEFS[meant]})" in outcome.error
 
 
 def test_guesses_are_not_commands_and_point_to_commands() -> None:

@@ -128,6 +128,10 @@ def _story(rng: random.Random, world: World, job: str) -> None:
             world.apply(command, actor, f"{job}-{type(command).__name__}")
     if world.machine.roster.machine_version >= 9:
         _volume_story(world, files)
+    if world.machine.roster.machine_version >= 11:
+        world.apply(SetConfig("story", ModelConfig(sleep_after=version)), ALICE)
+        world.apply(c.SetStopped("story", True), ALICE)
+        world.apply(c.SetStopped("story", False, (N1,)), ALICE)
 
 
 def _volume_story(world: World, files: tuple[ModelFile, ...]) -> None:
@@ -204,7 +208,7 @@ def _command(rng: random.Random, nodes: list[NodeId], at: int, world: World) -> 
         (c.RemoveNode(nodes[-1]), ADMIN),
         (c.PauseNode(who, rng.random() < 0.7, rng.choice([0, world.machine.now_ms + 5_000])), ADMIN),
         (c.RenewClusterKey(bytes([i]) * 32), SYSTEM),
-        (c.RaiseVersion(min(STATE_MACHINE_VERSION, STATE_MACHINE_VERSION_MIN + at // 300)), ADMIN),
+        (c.RaiseVersion(min(STATE_MACHINE_VERSION, STATE_MACHINE_VERSION_MIN + at // 200)), ADMIN),
         (c.TakeDigest(), SYSTEM),
         (c.ConfirmDigest(at, bytes(32)), SYSTEM),
         (c.AddUser(user(f"u{i}", i=i), "t-user"), SYSTEM),
@@ -233,6 +237,7 @@ def _command(rng: random.Random, nodes: list[NodeId], at: int, world: World) -> 
         (c.Undeploy("m9"), person),
         (c.Rollback(model, rng.choice([0, 0, current]), (who,)), person),
         (c.SetLoaded(model, rng.random() < 0.7, (who,)), person),
+        (c.SetStopped(model, at % 7 == 0, (who,)), person),
         (c.Assign(model, current, who, "more"), SYSTEM),
         (c.Unassign(model, current if at % 5 == 0 else 99, who, "less"), SYSTEM),
         *[(c.ReportWorker(model, current, n, rng.choice(["", "", "no"])), SYSTEM) for n in nodes[:3]],

@@ -73,6 +73,7 @@ from idunno.coordinator.state_machine.state.registry_state import (
     snapshot_rows,
     with_derived_state,
 )
+from idunno.models.hosted.stopping import stopped_error
 
 MODELS_MAX: Final = 10_000
 OUTAGE_MS_MAX: Final = 1 << 40  # so that the sum can always be encoded
@@ -133,7 +134,7 @@ class Registry:
     def check_not_stopped(self, model: str) -> None:
         """Raises Conflict."""
         if self.is_stopped(model):
-            raise Conflict(f"{model} is stopped: first run `idunno start {model}`")
+            raise stopped_error(model)
 
     def models(self) -> list[ModelRecord]:
         """The deployed models, by name."""

@@ -6,6 +6,7 @@ from idunno.base.errors import Incompatible
 from idunno.client.connection.base import Base
 from idunno.features.config.api import GET_CONFIG, StoredConfig
 from idunno.models.hosted.config import ModelConfig
+from idunno.models.hosted.stopping import stopped_error
 from idunno.scheduler.api.calls import ByModel
 
 
@@ -14,6 +15,14 @@ async def stored_config(client: Base, model: str) -> StoredConfig:
         return await client._call(GET_CONFIG, ByModel(model))
     except Incompatible:  # while a node of 0.5.0 runs, no name has settings
         return StoredConfig()
+
+
+async def config_for_deploy(client: Base, model: str) -> ModelConfig:
+    """As `config_of`. Raises Conflict if the name is stopped."""
+    stored = await stored_config(client, model)
+    if stored.is_stopped:
+        raise stopped_error(model)
+    return stored.config
 
 
 async def config_of(client: Base, model: str) -> ModelConfig:

@@ -71,6 +71,7 @@ class Configs(Base):
         load_timeout: int | str = 0,
         request_timeout: int | str = 0,
         stop_timeout: int | str = 0,
+        sleep_after: int | str = 0,
         allow_images: bool | None = None,
         unset: Sequence[str] = (),
         told: Callable[[str], None] | None = None,
@@ -91,6 +92,7 @@ class Configs(Base):
 
         A process has `load_timeout` for its start, `request_timeout` for one call, and
         `stop_timeout` for its shutdown, each in seconds or as in "15m". They override model.toml.
+        After `sleep_after` without work, its processes end until the next request.
 
         `links` adds deployments that its container may call, as in "api:8000" or
         "backend=api:8000": see `idunno docs links`.
@@ -127,6 +129,7 @@ class Configs(Base):
             load_timeout=timeout_seconds("load_timeout", load_timeout),
             request_timeout=timeout_seconds("request_timeout", request_timeout),
             stop_timeout=timeout_seconds("stop_timeout", stop_timeout),
+            sleep_after=timeout_seconds("sleep_after", sleep_after),
             allow_images=allow_images or False,
         )
         switches = {"public": public, "keep-logs": keep_logs, "allow-images": allow_images}

@@ -45,7 +45,8 @@ class ConfigService:
         config, serving = machine.configs.of(model), machine.registry.find(model)
         copies = {one.sealed for one in machine.secrets.of_version(serving)} if serving and serving.custody else set()
         replaced = [one.name for one in machine.secrets.of_name(model, config) if one.sealed in copies]
-        return api.StoredConfig(owner_of(machine, MODEL, model), msgspec.to_builtins(config), replaced)
+        owner, is_stopped = owner_of(machine, MODEL, model), machine.registry.is_stopped(model)
+        return api.StoredConfig(owner, msgspec.to_builtins(config), replaced, is_stopped)
 
     async def _set(self, call: Call[api.ChangeConfig]) -> api.ConfigChanged:
         machine, change = await self._node.cluster.read(left_s(call)), call.request

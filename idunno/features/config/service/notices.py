@@ -32,6 +32,7 @@ _WITHOUT_RESTART: Final = (
     "keep_logs",
     "volume_size",
     "stop_timeout",
+    "sleep_after",
     "allow_images",
 )
 """The settings that running processes follow."""
@@ -71,8 +72,12 @@ def notices(
         if _has_one_replica(machine, serving) and (has_new_secret or _restarts(before, machine.configs.of(model))):
             warnings.append(f"an outage of {model} begins: its only replica stops, and loads again on its GPU")
         notes += _replicas(serving, before, machine.configs.of(model))
+        if serving.configured.is_stopped:
+            notes.append(f"{model} is stopped: it gets these settings at `idunno start {model}`")
     elif machine.configs.of(model):
         notes.append(f"{model} has no version yet: its first deploy gets these settings")
+    if given.sleep_after and (serving is None or has_one_process(serving)):
+        notes.append(f"whatever {model} keeps in memory is lost at each sleep, and its own timers do not wake it")
     if given.links or given.public:
         warnings += _links(machine, model, given, user)
     if given.volumes:

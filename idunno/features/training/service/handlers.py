@@ -84,6 +84,7 @@ class TrainingService:
             model = machine.registry.find(request.model)
             if model is not None and not owns(machine, actor, model.model):
                 raise PermissionDenied(f"model {model.model} belongs to {model.owner}; choose another name")
+            machine.registry.check_not_stopped(request.model)
             for file in request.files:
                 check_read(file.name, actor, machine)
                 machine.namespace.version(file.name, file.version)

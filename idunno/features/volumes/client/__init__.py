@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from idunno.base.errors import Incompatible
-from idunno.client.connection.base import Base
-from idunno.features.volumes.api import VOLUMES, ListVolumes, VolumeInfo
+from collections.abc import Callable
+
+from idunno.base.errors import IdunnoError, Incompatible
+from idunno.client.connection.base import TRANSFER_S, Base
+from idunno.features.volumes.api import GET_COPY, VOLUMES, ByCopy, ListVolumes, VolumeInfo
 
 
 async def volumes_of(client: Base, model: str = "") -> list[VolumeInfo]:
@@ -18,3 +20,12 @@ async def volumes_of(client: Base, model: str = "") -> list[VolumeInfo]:
         found += response.volumes
         if not response.more:
             return found
+
+
+async def copy_last_writes(client: Base, model: str, warn: Callable[[str], None]) -> None:
+    """After a stop. The holder would copy them only minutes later, and may be switched off next."""
+    try:
+        if await volumes_of(client, model):
+            await client._call(GET_COPY, ByCopy(model), client._deadline(TRANSFER_S))
+    except IdunnoError as error:
+        warn(f"warning: the last writes to the volume of {model} may be in no copy yet: {error}")

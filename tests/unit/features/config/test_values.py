@@ -42,10 +42,13 @@ FULL = ModelConfig(
     ("/models", "/root/.cache"),
     10**11,
 )
+SLEEPING = ModelConfig(sleep_after=900)
+"""The setting that FULL cannot have beside its minimum of workers."""
 
 
 def test_every_setting_is_shown_under_a_key_that_removes_only_it():
-    assert all(getattr(FULL, field) for field in FULL.__struct_fields__)
+    assert all(getattr(FULL, field) or getattr(SLEEPING, field) for field in FULL.__struct_fields__)
+    assert not changed(SLEEPING, NO_CONFIG, entries(SLEEPING))
     for key in entries(FULL):
         gone = entries(FULL).keys() - entries(changed(FULL, NO_CONFIG, [key])).keys()
         assert gone == ({key, "public"} if key.startswith("host.") else {key})

@@ -1,0 +1,53 @@
+"""The steps to the key `stopped` of a model in a cluster file."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
+
+from idunno.base.errors import Conflict, ModelFailed
+from idunno.client.connection.base import log
+from idunno.client.declarations.cluster_file import ModelEntry
+from idunno.client.declarations.steps import Change, Step
+from idunno.models.hosted.stopping import STOP_SINCE
+
+if TYPE_CHECKING:
+    from idunno.client.groups import Client
+
+
+class StopSteps(NamedTuple):
+    """A stop or a start, by its place among the other steps."""
+
+    first: tuple[Step, ...] = ()  # of the whole file, since another model may need its GPUs
+    before: tuple[Step, ...] = ()  # the model's deploy
+    after: tuple[Step, ...] = ()
+
+
+def stays_stopped(entry: ModelEntry, is_stopped: bool) -> bool:
+    return is_stopped and entry.stopped is not False
+
+
+async def stop_steps(cluster: Client, name: str, entry: ModelEntry, *, is_stopped: bool, deploys: bool) -> StopSteps:
+    """`deploys`: the file gives it a new version. Raises Conflict, Incompatible."""
+    if deploys and stays_stopped(entry, is_stopped):
+        raise Conflict(
+            f"{name} is stopped, so it cannot get the file's new version: "
+            f"write `stopped = false`, or first run `idunno start {name}`"
+        )
+    if entry.stopped in (None, is_stopped):
+        return StopSteps()
+    if is_stopped:
+        start = partial(_start, cluster, name, precedes_deploy=deploys)
+        return StopSteps(before=(Step(Change("change", "model", name, "stopped = false"), start),))
+    await cluster._check_upgraded(STOP_SINCE, "a file with a stopped model")
+    stop = Step(Change("change", "model", name, "stopped = true"), partial(cluster.stop, name))
+    return StopSteps(after=(stop,)) if deploys else StopSteps(first=(stop,))
+
+
+async def _start(cluster: Client, name: str, *, precedes_deploy: bool) -> None:
+    try:
+        await cluster.start(name)
+    except ModelFailed:
+        if not precedes_deploy:
+            raise
+        log.warning("warning: the serving version of %s does not load; the new version follows", name)

@@ -1,0 +1,102 @@
+"""What the state machine allows a name that sleeps, or is stopped."""
+
+import pytest
+
+from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.records import NOT_CONFIGURED
+from idunno.models.hosted.access import NO_ACCESS
+from idunno.models.hosted.config import timeout_seconds
+from idunno.node.services.status import unready_models
+from tests.support.state_machine import ADMIN, BOB, N1, N2, SYSTEM, World, machine_from, snapshot_of
+from tests.unit.features.config.support import change, refused, serving, team
+from tests.unit.features.secrets.versions import deploy
+
+STOP, START = c.SetStopped("m", True), c.SetStopped("m", False, (N2,))
+
+
+@pytest.fixture
+def world():
+    world = team(World.newest())
+    deploy(world, NO_ACCESS)
+    return world
+
+
+def set_minimum(version, count):
+    return c.Configure("m", version, 0, 0, 1_000, count, 0)
+
+
+def test_both_wait_for_the_upgrade():
+    world = World()
+    world.do(c.RaiseVersion(10), ADMIN)
+    for command in (change(sleep_after=60), change("sleep-after"), STOP):
+        assert refused(world, command, ADMIN) is Conflict
+
+
+@pytest.mark.parametrize("text", ["0", "0.5s", "31d", "soon", "-5"])
+def test_the_idle_time_is_a_second_to_thirty_days(text):
+    assert [timeout_seconds("sleep_after", one) for one in ("1", "15m", "30d")] == [1, 900, 2_592_000]
+    with pytest.raises(InvalidArgument):
+        timeout_seconds("sleep_after", text)
+
+
+def test_every_version_follows_the_setting(world):
+    world.do(change(sleep_after=60))
+    deploy(world, NO_ACCESS)
+    assert [one.configured.sleep_after for one in world.machine.registry.versions("m")] == [60, 60]
+    world.do(change("sleep-after"))
+    assert serving(world).configured is NOT_CONFIGURED
+
+
+def test_sleep_and_a_minimum_of_workers_exclude_each_other_in_any_order(world):
+    assert refused(world, change(sleep_after=60, min_workers=1)) is InvalidArgument
+    world.do(set_minimum(1, 1))
+    assert refused(world, change(sleep_after=60)) is Conflict
+    deploy(world, NO_ACCESS)
+    world.do(change(sleep_after=60))
+    assert world.machine.registry.version("m", 1).configured.sleep_after == 0  # an application may pin it
+    assert refused(world, change(min_workers=1)) is InvalidArgument
+    assert refused(world, set_minimum(2, 1)) is Conflict
+    assert refused(world, c.Rollback("m", 0, (N1,))) is Conflict
+    assert refused(world, c.Deploy("m", "python", serving(world).files, 0, 0, 1_000, 1, 0, ())) is Conflict
+
+
+def test_a_stop_takes_all_workers_and_lasts_until_the_start(world):
+    deploy(world, NO_ACCESS)
+    canary = deploy(world, NO_ACCESS, trial=10)
+    assert refused(world, STOP, BOB) is PermissionDenied
+    assert world.do(STOP).changed
+    assert not world.do(STOP).changed
+    world.do(change(memory=10**9))
+    world.machine = machine_from(snapshot_of(world.machine))
+
+    again = c.Deploy("m", "python", serving(world).files, 0, 0, 1_000, 0, 0, ())
+    for command in (again, c.Rollback("m", 1, (N1,)), c.Promote("m", 100), c.SetLoaded("m", True, (N1,))):
+        assert refused(world, command) is Conflict
+    assert not world.do(c.Assign("m", canary, N1, ""), SYSTEM).changed
+    assert not any(one.workers for one in world.machine.registry.versions("m"))
+    assert not list(unready_models(world.machine))
+
+    assert world.do(START).changed
+    assert not world.do(START).changed
+    assert world.do(c.ReportWorker("m", 2, N2), SYSTEM).state == "deployed"
+    assert [one.version for one in world.machine.requested_versions("m")] == [2, canary]
+    actions = [row.action for _, row, _ in world.machine.audit.capture()]
+    assert (actions.count("model.stop"), actions.count("model.start")) == (1, 1)
+
+
+def test_a_deploy_must_end_first_and_stays_failed(world):
+    version = deploy(world, NO_ACCESS, ready=False)
+    assert refused(world, STOP) is Conflict
+    world.do(c.ReportWorker("m", version, N1, "broken", is_final=True), SYSTEM)
+    world.do(STOP)
+    assert not list(unready_models(world.machine))
+    world.do(START)
+    assert world.machine.registry.pending("m").state == "failed"
+
+
+def test_an_undeploy_forgets_the_stop(world):
+    world.do(STOP)
+    world.do(c.Undeploy("m"))
+    deploy(world, NO_ACCESS)
+    assert serving(world).state == "deployed"
