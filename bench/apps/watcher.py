@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import random
 import signal
 import statistics
 import time
@@ -116,6 +117,7 @@ def print_idle(cluster: HttpCluster, engine: Engine, seconds: float) -> None:
 
 def seconds_to_end(server: int, number: int) -> float:
     """From when the app has grown beyond its limit; 0 if it is ended before it can say so."""
+    time.sleep(random.random())  # or each round would begin at the node's beat
     os.kill(server, number)
     deadline_s, crossed_s = time.monotonic() + 30, 0.0
     while (now_s := time.monotonic()) < deadline_s:

@@ -18,9 +18,8 @@ from idunno.models.hosted.companions import is_duckdb_file
 from idunno.sandbox.caches.opened import OpenCaches
 from idunno.sandbox.child import namespaces
 from idunno.sandbox.child.container_usage import CHANGES_MAX, Change, Usage, UsageFile
-from idunno.sandbox.containers.stopping import ENDED
-from idunno.sandbox.metering.counters import CounterReader
-from idunno.sandbox.metering.pace import INTERVAL_S, PAUSE_FACTOR, FilesPace, MemoryPace, Work
+from idunno.sandbox.metering.counters import GONE, CounterReader
+from idunno.sandbox.metering.pace import PAUSE_FACTOR, FilesPace, MemoryPace, Work
 
 TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 SHARES_PAUSE_MAX_S: Final = 5.0
@@ -60,6 +59,7 @@ class Meter:
         self._stored_bytes = self._memory_file_bytes = 0
         self._shared_bytes = self._mapped_bytes = self._resident_then = 0
         self._shared_due_s = 0.0
+        self._reported = Usage()
 
     def watch_processes(self) -> None:
         """Never returns."""
@@ -75,7 +75,7 @@ class Meter:
             asked_before, self._asked = self._asked, self._file.asked()
             if self._files_pace.begin_if_due(work, now_s) or self._asked != asked_before:
                 self._files_due.release()
-            time.sleep(INTERVAL_S)
+            time.sleep(memory_pace.interval_s)
 
     def watch_files(self) -> None:
         """Never returns. It has its own thread, because many files take seconds."""
@@ -95,7 +95,10 @@ class Meter:
     def _report(self, cpu_s: float, memory_bytes: int, threads: int) -> None:
         unmapped = max(0, self._memory_file_bytes - self._mapped_bytes)
         cached = (self._caches.size_bytes, self._caches.excess_bytes) if self._caches else (0, 0)
-        self._file.write(Usage(cpu_s, memory_bytes + unmapped, threads, self._stored_bytes, *cached))
+        usage = Usage(cpu_s, memory_bytes + unmapped, threads, self._stored_bytes, *cached)
+        if usage != self._reported:
+            self._file.write(usage)
+            self._reported = usage
 
     def _memory_bytes(self) -> int:
         """Pages that forked workers share count once."""
@@ -160,7 +163,7 @@ class Meter:
         results = []
         for name in os.listdir(self._processes):
             if name.isdigit():
-                with suppress(*ENDED, PermissionError):  # the last one during an exec or exit
+                with suppress(*GONE):
                     results.append(measure(f"{self._processes}/{name}"))
         return results
 
@@ -171,7 +174,7 @@ def _has_data(path: str, found: os.stat_result) -> bool:
 
 def _open_segments(process: Path) -> BinaryIO | None:
     """The table of its System V shared memory; None if it has ended, or the kernel has none."""
-    with suppress(*ENDED, PermissionError), open(process / "ns/ipc", "rb") as namespace:
+    with suppress(*GONE), open(process / "ns/ipc", "rb") as namespace:
         return namespaces.within(namespace.fileno(), lambda: Path("/proc/sysvipc/shm").open("rb", buffering=0))
     return None
 
@@ -210,7 +213,7 @@ def _unlinked_files(process: str) -> dict[tuple[bool, int], int]:
     sizes = {}
     for link, name in _open_files(process).items():
         if name.endswith(" (deleted)") and not name.startswith("/dev/shm/"):
-            with suppress(*ENDED):
+            with suppress(FileNotFoundError, ProcessLookupError):
                 found = os.stat(link)
                 sizes[name.startswith("/memfd:"), found.st_ino] = found.st_blocks * 512
     return sizes
@@ -220,6 +223,6 @@ def _open_files(process: str) -> dict[str, str]:
     """Their paths in the container, by their links in /proc."""
     names, descriptors = {}, f"{_living_thread(process)}/fd"
     for descriptor in os.listdir(descriptors):
-        with suppress(*ENDED):
+        with suppress(FileNotFoundError, ProcessLookupError):
             names[f"{descriptors}/{descriptor}"] = os.readlink(f"{descriptors}/{descriptor}")
     return names

@@ -3,6 +3,8 @@
 # Rule 1: a container that computes, or whose counters show growth, is measured at the full pace.
 # Rule 2: the timers of an idle server are no work. What they change is measured now and then.
 # Rule 3: counters are compared with those at the last measurement, so slow growth adds up.
+# Rule 4: the first measurement of files after a rest has only the shortest pause. It comes at the
+#         first sign of growth, which is mostly too early to find an excess.
 from __future__ import annotations
 
 from collections import deque
@@ -10,18 +12,21 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 INTERVAL_S: Final = 0.2
-"""Between two readings of the counters."""
+RESTING_INTERVAL_S: Final = 0.3
+WAKING_INTERVAL_S: Final = 2 * INTERVAL_S - RESTING_INTERVAL_S
+"""Between two readings of the counters: at work, at rest, and once after a rest. Growth counts
+when two samples show it, and so is reported as soon from rest as at work."""
 BUSY_TICKS: Final = 3
 BUSY_READINGS: Final = 5
 """A container computes if it has used so many hundredths of a second over so many readings."""
 MEMORY_STEP_BYTES: Final = 1024**2
-STORAGE_STEP_BYTES: Final = 4 * 1024**2
+STORAGE_STEP_BYTES: Final = 16 * 1024**2
 """A change of this size ends the rest."""
-REST_S: Final = 10.0
+REST_S: Final = 30.0
 """Smaller changes are measured after this long."""
 SETTLING_S: Final = 6.0
 """Memory is measured for this long after the last work: a fork or exit distorts one sample."""
-WRITES_INTERVAL_S: Final = 2.0
+WRITES_INTERVAL_S: Final = 1.7
 FILES_INTERVAL_S: Final = 0.5
 FILES_PAUSE_MAX_S: Final = 3.0
 PAUSE_FACTOR: Final = 500
@@ -71,15 +76,23 @@ class MemoryPace:
     def __init__(self) -> None:
         self._then = Counters()
         self._settled_s = self._rested_s = 0.0
+        self.interval_s = INTERVAL_S  # until the next reading
 
     def begin_if_due(self, counters: Counters, work: Work, now_s: float) -> bool:
         """Returns whether to measure now."""
         if work.is_busy or self._has_moved(counters):
             self._settled_s = now_s + SETTLING_S
-        is_due = now_s < self._settled_s or (now_s >= self._rested_s and counters != self._then)
+        is_awake = now_s < self._settled_s
+        self.interval_s = self._next_interval_s(is_awake=is_awake)
+        is_due = is_awake or (now_s >= self._rested_s and counters != self._then)
         if is_due:
             self._then, self._rested_s = counters, now_s + REST_S
         return is_due
+
+    def _next_interval_s(self, *, is_awake: bool) -> float:
+        if not is_awake:
+            return RESTING_INTERVAL_S
+        return WAKING_INTERVAL_S if self.interval_s == RESTING_INTERVAL_S else INTERVAL_S
 
     def _has_moved(self, counters: Counters) -> bool:
         resized = abs(counters.resident_bytes - self._then.resident_bytes)
@@ -94,16 +107,20 @@ class FilesPace:
     def __init__(self, storage: Callable[[], Storage], written_bytes: Callable[[], int]) -> None:
         self._storage, self._written_bytes = storage, written_bytes
         self._storage_then, self._written_then, self._ticks_then = Storage(), 0, 0
-        self._is_measuring, self._is_stale = False, True
+        self._is_measuring, self._is_stale, self._was_resting = False, True, False
         self._ended_s = self._cost_s = self._writes_due_s = 0.0
 
     def begin_if_due(self, work: Work, now_s: float) -> bool:
         """Returns whether to measure now. If so, call `end` afterwards."""
         self._is_stale = self._is_stale or work.is_busy
-        if self._is_measuring or now_s < self._ended_s + self._pause_s(work):
+        if self._is_measuring:
+            return False
+        waited_s = now_s - self._ended_s + INTERVAL_S / 2  # a pause ends at the nearest reading
+        if waited_s < (FILES_INTERVAL_S if self._was_resting else self._pause_s(work)):
             return False
         if not (self._is_stale or self._has_rested(now_s) or self._has_storage_moved() or self._has_written(now_s)):
             return False
+        self._was_resting = waited_s >= 2 * self._pause_s(work)
         self._storage_then, self._written_then, self._ticks_then = self._storage(), self._written_bytes(), work.ticks
         self._is_measuring, self._is_stale = True, False
         return True
