@@ -301,7 +301,7 @@ class Agent:
     def progress(self, model: str, version: int) -> str:
         """What this worker does to set the version up; "": nothing to report."""
         host = self._hosts.get((model, version))
-        return "" if host is None else host.progress
+        return "" if host is None else host.setup.progress
 
     def process_ends(self, model: str) -> list[ProcessEnd]:
         return []
@@ -551,8 +551,9 @@ class Agent:
 
     async def _send_report(self, host: ModelHost, error: str) -> None:
         model, version = host.key
+        setup = host.setup
         report = WorkerReport(
-            self._me, model, version, error, host.displaced_ms, host.error_is_final, host.replay, host.error_recurs
+            self._me, model, version, error, setup.displaced_ms, host.error_is_final, setup.replay, host.error_recurs
         )
         try:
             async with self._reporting:

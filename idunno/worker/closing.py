@@ -8,6 +8,7 @@ from typing import Final
 
 from idunno.base.tasks import end
 from idunno.worker.hosting.host import ModelHost
+from idunno.worker.processes.reasons import NODE_STOP
 
 STOP_S: Final = 0.5
 """The time that a cancelled task has to stop between two chunks."""
@@ -22,8 +23,7 @@ async def close_host(host: ModelHost, tasks: Sequence[asyncio.Task[None]] = ()) 
     """Its `tasks` are cancelled only after its processes have ended, so that none is killed."""
 
     async def end_work() -> None:
-        runners = dict.fromkeys([*host.processes.signatures, *host.processes.idle])
-        await asyncio.gather(*(runner.close() for runner in runners))
+        await host.processes.end(host.processes.serving, NODE_STOP)
         await cancel_tasks(tasks)
 
-    await host.close(end_work())
+    await host.close(NODE_STOP, end_work())

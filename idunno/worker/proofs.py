@@ -144,12 +144,12 @@ class Proofs:
             return False
         self._calls.skip(host.key)  # unless a call follows
         if host.state == "ready" and host.processes.idle:
-            runner = host.processes.idle.pop()  # unlike a task, this does not count as a use of the model
+            process = host.processes.idle[-1]
+            process.is_taken = True  # unlike a task, this does not count as a use of the model
             try:
-                await self._calls.call(record, runner, host.timed_signature)
+                await self._calls.call(record, process.runner, host.timed_signature)
             finally:
-                await host.release(runner, done=False)
-                self._loader.notify()
+                host.processes.give_back(process)
         return True
 
     def _has_passed_path(self, key: Key) -> bool:

@@ -17,6 +17,7 @@ from idunno.models.signature import Signature
 from idunno.sandbox.host.limits import SizeLimit
 from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.runner import ModelDied, Runner
+from idunno.worker.processes.life_cycle import Process
 
 log = logging.getLogger("idunno.worker")
 
@@ -40,30 +41,32 @@ class TrialHost(ModelHost):
 
     async def prepare(self) -> None:
         """Fetch the version's files, packages and image, with no process. Raises IdunnoError."""
-        await self._register()
-        await self._files.prefetch()
+        await self.setup.install()
+        await self.files.prefetch()
 
     async def _try(self, call: Call, *, was_worker: bool, must_load: bool) -> None:
-        await self._register()
+        await self.setup.install()
         failure = self._loader.failures.get(self.key)
         has_effects = bool(self.restarts.settings.ports or self.restarts.settings.links)
         is_proved = self._loader.is_proved(self.key) and not must_load
         if self.assignment.has_one_process or is_proved or (has_effects and not was_worker):
             return
-        if was_worker and not self._loader.memory.resident:  # alone, a model may exceed the limit
-            await self._loader.reserve(self.key)
-        elif not (await self._loader.evict_idle_for(self.key) and self._loader.try_reserve(self.key)):
+        if (process := await self._reserve(was_worker=was_worker)) is None:
             if was_worker and failure is not None:
                 raise NotReady(failure.error)
             raise Exhausted("the memory for models is in use: see `idunno assignments`")
-        self.signature = await self._signature_file.read()
-        await self._files.pin()
-        async with self._private_process() as runner:
+        self.signature = await self.setup.signature_file.read()
+        async with self.setup.private(process):
             if was_worker:
-                self._measure(runner)
+                self._loader.record_need(self.key, process.runner.memory_bytes)
                 self._loader.memory.check_limit(self.key)
-            await call(runner, self.signature)
-        self._loader.record_load(self.key, self.processes.load_ms)
+            await call(process.runner, self.signature)
+        self._loader.record_load(self.key, self.starter.load_ms)
+
+    async def _reserve(self, *, was_worker: bool) -> Process | None:
+        if was_worker and not self._loader.memory.resident:  # alone, a model may exceed the limit
+            return await self._loader.reserve(self.key)
+        return self._loader.try_reserve(self.key) if await self._loader.evict_idle_for(self.key) else None
 
 
 def _lacks_room(error: IdunnoError) -> bool:

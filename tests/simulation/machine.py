@@ -33,6 +33,7 @@ from idunno.node.platform import Platform
 from idunno.worker.core.process_spec import PLAIN_PROCESS, ProcessSpec
 from idunno.worker.hosting.channels import ProcessChannels
 from idunno.worker.hosting.runner import Runner
+from idunno.worker.processes.reasons import IDLE
 from tests.simulation.fakes.disk import DiskView, SimDisk
 from tests.simulation.fakes.engines import Driver, Engine, image_of
 from tests.simulation.fakes.gateway import GatewayChild, SimGateway
@@ -251,7 +252,7 @@ class Machine:
         """As the agent does when it needs the memory."""
         if self.started and self.node is not None and self.loop is not None:
             for host in self.node.agent._hosts.values():
-                self.loop.create_task(host.sleep())
+                self.loop.create_task(host.unload(IDLE))
 
     # -- inside ------------------------------------------------------------------------------------
 

@@ -7,7 +7,9 @@ import random
 import zipfile
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, Final
+from unittest.mock import Mock
 
 import blake3
 import numpy as np
@@ -18,11 +20,19 @@ from PIL import Image
 from idunno.base.errors import Conflict, NotFound, Unavailable
 from idunno.base.ids import BlockId
 from idunno.coordinator.state_machine.schema.records import Block, ModelFile
+from idunno.models.hosted.devices import NO_CARDS
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.sdfs.client.download import Sink
 from idunno.sdfs.client.file_client import Uploaded
 from idunno.sdfs.client.upload import Source
 from idunno.sdfs.core.api import FileInfo, PutResponse
+from idunno.worker.core.process_spec import NO_SETTINGS
+from idunno.worker.hosting.starter import ProcessStarter
+from idunno.worker.hosting.volume_access import VolumeAccess
+from idunno.worker.processes.life_cycle import Process, ProcessTable
+from idunno.worker.processes.reasons import CHECK_DONE
+from idunno.worker.processes.standby import Standby
+from idunno.worker.processes.threads import ProcessThreads
 
 EXAMPLES: Final = Path(__file__).parents[2] / "examples" / "digits"
 
@@ -219,3 +229,20 @@ def held_tasks(agent):
 def assigned_models(agent):
     """(model, version, state) of each model that the scheduler has assigned to this worker."""
     return [(*key, host.state) for key, host in agent._hosts.items()]
+
+
+def lone_starter(assignment, runners, cores, folder):
+    """A ProcessStarter whose host has only what a load reads."""
+    host = SimpleNamespace(assignment=assignment, key=(assignment.model, assignment.version), folder=str(folder))
+    host.is_single, host.signature = False, None
+    host.processes = ProcessTable(host.key, Mock(), Mock())
+    host.threads = ProcessThreads(host.processes, cores)
+    host.setup = SimpleNamespace(signature_file=SimpleNamespace(with_digest=lambda signature: signature))
+    return host, ProcessStarter(host, runners, VolumeAccess(), Standby())
+
+
+async def load_and_end(host, starter):
+    process = host.processes.add(Process())
+    await starter.load(process, None, NO_CARDS, NO_SETTINGS, is_private=False, replaces=None)
+    await host.processes.end([process], CHECK_DONE)
+    return process

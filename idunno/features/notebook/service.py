@@ -36,7 +36,7 @@ class ExampleService:
             raise PermissionDenied(f"only {deployer_of(record)}, who has deployed this version, may check it")
         if step.node == self._node.id:
             host = self._host(step.model, step.version)
-            answer = await host.example.take(step) if host is not None else None
+            answer = await host.setup.example.take(step) if host is not None else None
             return ExampleAnswer() if answer is None else replace(answer, node=self._node.id)
 
         async def ask(node: NodeId) -> ExampleAnswer:

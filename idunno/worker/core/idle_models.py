@@ -14,7 +14,8 @@ from collections import Counter
 from collections.abc import Callable, Container
 from typing import Final, NamedTuple
 
-from idunno.worker.core.model_memory import Key, Model, ModelMemory
+from idunno.worker.core.held_model import Model
+from idunno.worker.core.model_memory import Key, ModelMemory
 
 IDLE_MIN_MS: Final = 30_000
 IDLE_MAX_MS: Final = 600_000
@@ -97,7 +98,8 @@ class IdleModels:
 
     def _idle(self, now_ms: int) -> dict[Key, Model]:
         """Those that have processes."""
-        return {key: one for key, one in self._memory.resident.items() if self._is_quick_and_idle(key, now_ms)}
+        resident = self._memory.resident.items()
+        return {key: one for key, one in resident if one.processes and self._is_quick_and_idle(key, now_ms)}
 
 
 def _is_idle(model: Model, now_ms: int) -> bool:

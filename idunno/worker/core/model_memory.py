@@ -32,13 +32,12 @@ import msgspec
 from idunno.base.errors import ModelFailed, NoRoom, NotReady
 from idunno.models.hosted.devices import WHOLE, DeviceUse, Gpu, estimate_gpu_memory
 from idunno.scheduler.core.placement.load_costs import MEMORY_BASE, estimate_memory, format_size, residency_ms
+from idunno.worker.core.held_model import ONLINE_MS, Model, ProcessRecord
 
 NEED_STEP: Final = 1.1
 """Needs are rounded up to the next power of this, so that small changes do not count."""
 MEASURED_MAX: Final = 10_000
 """Versions whose measured need is kept. An older one is estimated when it is assigned again."""
-ONLINE_MS: Final = 1_000
-"""A model that served an online request this recently counts as having tasks."""
 REQUEST_WAIT_MS: Final = 1_000
 RESIDENCY_MIN_MS: Final = 200
 """The minimum residency under rule 6: enough for the requests that waited for that model."""
@@ -48,52 +47,10 @@ CALLER_MS: Final = 60_000
 Key: TypeAlias = tuple[str, int]  # model, version
 
 
-class Model(msgspec.Struct):
-    need: int  # bytes of one process
-    is_measured: bool = False
-    gpu_need: int = 0  # bytes on its device; 0: it runs on the CPU
-    gpu: Gpu | None = None  # on which they were reserved last
-    processes: int = 0  # for which memory is reserved
-    loading: bool = False
-    load_unreported: bool = False  # it was loaded since the last report
-    draining: bool = False  # it is unloaded as soon as its running tasks are done
-    tasks: int = 0  # tasks that use it now
-    waiting: int = 0  # tasks and requests that wait for it to load
-    task_ms: int = -ONLINE_MS  # when a task last needed it
-    kept: int = 0  # processes that the scheduler wants
-    is_single: bool = False  # its process is the only one in the cluster
-    is_pinned: bool = False  # rule 11
-    is_stepwise: bool = False  # its open requests are polled, which keeps `online_ms` recent
-    was_kept: bool = False  # the scheduler has stopped keeping it
-    load_ms: int = 0  # how long the last load took
-    loaded_ms: int = 0  # when it was loaded
-    used_ms: int = 0  # when it was needed last
-    online_ms: int = -ONLINE_MS  # when it last served an online request
-    asked_ms: int | None = None  # when a task or request last needed any version; None: never
-    pause_ms: int = 0  # the longest time between two of those
-    requested_ms: int | None = None  # since when an online request has waited for it to load
-
-    @property
-    def is_loaded(self) -> bool:
-        return self.processes > 0 and not self.loading
-
-    @property
-    def is_starting(self) -> bool:
-        """Whether its memory is reserved, but the tasks that wait for it have not begun yet."""
-        return self.loading or (self.processes > 0 and self.waiting > 0)
-
-    @property
-    def reserved(self) -> int:
-        return self.need * self.processes
-
-    def has_open_calls(self, now_ms: int) -> bool:
-        return self.is_stepwise and now_ms < self.online_ms + ONLINE_MS
-
-
 class Step(NamedTuple):
     """What to do next for a model that is to be loaded."""
 
-    can_load: bool = False  # its memory is reserved now
+    can_load: bool = False  # add the record of its process now
     unload: tuple[Key, ...] = ()  # unload these, then call again
     spare: tuple[Key, ...] = ()  # end a process of each of these, then call again
     again_ms: int | None = None  # otherwise call again at this time, or when a task has ended
@@ -121,10 +78,18 @@ class ModelMemory:
 
     # -- what is held here -------------------------------------------------------------------------
 
-    def hold(self, key: Key, file_bytes: int, *, on_gpu: bool = False, is_pinned: bool = False) -> None:
-        """This worker may load the model from now on."""
+    def hold(
+        self,
+        key: Key,
+        file_bytes: int,
+        records: Sequence[ProcessRecord] = (),
+        *,
+        on_gpu: bool = False,
+        is_pinned: bool = False,
+    ) -> None:
+        """This worker may load the model from now on. `records`: as in Model."""
         known = self._measured_needs.get(key)
-        model = Model(known or estimate_memory(file_bytes), is_measured=known is not None, is_pinned=is_pinned)
+        model = Model(known or estimate_memory(file_bytes), records, is_measured=known is not None, is_pinned=is_pinned)
         model.gpu_need = estimate_gpu_memory(file_bytes) if on_gpu else 0
         for one in map(self.models.__getitem__, self.versions.get(key[0], ())):
             if one.asked_ms is not None and one.asked_ms >= (model.asked_ms or 0):
@@ -192,9 +157,7 @@ class ModelMemory:
             raise NotReady(f"containers have reserved the GPUs of this worker, and leave no room for {key[0]}")
         step = self._plan_gpu_eviction(key, now_ms)
         step = step or self._plan_eviction(key, self._free_bytes(available) - model.need, now_ms)
-        if step is None:  # there is room, or nothing else can be unloaded
-            self.reserve(key)
-        return step or Step(can_load=True)
+        return step or Step(can_load=True)  # there is room, or nothing else can be unloaded
 
     def waiting_callers(self, key: Key, now_ms: int) -> list[Key]:
         """All callers in use, if one of them calls this model: they may wait for each other."""
@@ -287,7 +250,8 @@ class ModelMemory:
             one.draining = True
         if victims:
             return Step() if busy else Step(unload=tuple(victims))
-        return Step() if any(one.is_starting for other, one in rivals.items() if other != key) else None
+        others = (one for other, one in rivals.items() if other != key)
+        return Step() if any(one.is_starting or one.count("stopping") for one in others) else None
 
     def try_claim(self, gpus: Sequence[Gpu], share: int) -> bool:
         """Give a container these cards, or `share` of each, unless others still have too much."""
@@ -312,7 +276,7 @@ class ModelMemory:
     def fits(self, key: Key, available: int) -> bool:
         """Whether the model can be loaded, or have one process more, without unloading another."""
         model = self.models[key]
-        if model.gpu_need and (model.processes or self._gpu_room(key)[1] < 0):
+        if model.gpu_need and (key in self.resident or self._gpu_room(key)[1] < 0):
             return False
         return self._free_bytes(available) >= model.need
 
@@ -324,22 +288,25 @@ class ModelMemory:
         gpu_most = max((gpu.device.memory_bytes - new.gpu_need * (gpu is new.gpu) for gpu in self.gpus), default=0)
         return any(not one.processes and (one.need > most or one.gpu_need > gpu_most) for one in versions)
 
-    def reserve(self, key: Key) -> None:
-        """Reserve memory for one more process of the model."""
-        self.models[key].gpu = self._gpu_room(key)[0]
-        model = self.resident[key] = self.models[key]
-        model.loading |= not model.processes
-        model.processes += 1
+    def on_records_changed(self, key: Key) -> None:
+        model = self.models[key]
+        if not model.processes:
+            model.draining = False
+        if not model.records:
+            self.resident.pop(key, None)
+        elif key not in self.resident:
+            model.gpu = self._gpu_room(key)[0]
+            self.resident[key] = model
 
     def on_loaded(self, key: Key, now_ms: int, load_ms: int, *, is_stepwise: bool = False) -> None:
         model = self.models[key]
         model.is_stepwise = is_stepwise
-        model.loading, model.load_unreported, model.was_kept = False, True, False
+        model.load_unreported, model.was_kept = True, False
         model.load_ms, model.loaded_ms, model.used_ms = max(1, load_ms), now_ms, now_ms
         if model.requested_ms is not None:  # or the next load would evict it before it has responded
             model.online_ms, model.requested_ms = now_ms, None
 
-    def record_memory(self, key: Key, size: int) -> None:
+    def record_need(self, key: Key, size: int) -> None:
         """A process of the model uses `size` bytes of private memory."""
         model, need = self.models.get(key), MEMORY_BASE // 10
         while need < size:
@@ -362,18 +329,7 @@ class ModelMemory:
 
     def on_restart(self, key: Key) -> None:
         """The model's only process has exited or failed to start, and is being replaced."""
-        model = self.models[key]
-        model.loading, model.requested_ms = model.processes > 0, None
-
-    def release_processes(self, key: Key, processes: int) -> None:
-        """This many processes of the model have exited, and are not replaced."""
-        model = self.models.get(key)
-        if model is None:
-            return
-        model.processes = max(0, model.processes - processes)
-        if not model.processes:
-            model.loading = model.draining = False
-            self.resident.pop(key, None)
+        self.models[key].requested_ms = None
 
     def check_limit(self, key: Key) -> None:
         """Raises ModelFailed if the model is known to need more than the user allows."""
@@ -413,7 +369,7 @@ class ModelMemory:
 
     def _free_bytes(self, available: int) -> int:
         used = sum(one.reserved for one in self.resident.values())
-        loading_bytes = sum(one.need for one in self.resident.values() if one.loading)
+        loading_bytes = sum(one.need for one in self.resident.values() if one.processes and not one.is_loaded)
         return min(self.limit - used, available - loading_bytes)
 
     def _gpu_free(self, gpu: Gpu) -> int:
@@ -425,7 +381,7 @@ class ModelMemory:
     def _gpu_room(self, key: Key) -> tuple[Gpu | None, int]:
         """The GPU that the model has or would get, and the bytes that it leaves there."""
         model = self.models[key]
-        if model.processes and model.gpu is not None:
+        if key in self.resident and model.gpu is not None:
             return model.gpu, self._gpu_free(model.gpu)
         large_enough = (gpu for gpu in self.gpus if 0 < model.gpu_need <= self._unclaimed(gpu))
         gpu = max(large_enough, key=self._gpu_free, default=None)

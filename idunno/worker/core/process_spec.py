@@ -50,6 +50,14 @@ NO_SETTINGS: Final = ProcessSettings()
 
 
 @dataclass(frozen=True, slots=True)
+class Revision:
+    """The settings of a version's processes at one time."""
+
+    id: object = None  # as from SettingsSource.revision
+    settings: ProcessSettings = NO_SETTINGS
+
+
+@dataclass(frozen=True, slots=True)
 class Fetched:
     """The fetched files of a version, on this worker."""
 

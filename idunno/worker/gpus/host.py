@@ -5,14 +5,12 @@ Rule 1: It has exactly one process for each slot of its assignment, whatever the
 Rule 2: A process starts only when the earlier users of its cards have ended.
 Rule 3: A card has no room for a replacement beside the old process. So that one stops first, when
         the scheduler gives its slot the turn.
-Rule 4: A load may take minutes, so the process that has replayed recent rows goes on to serve.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -21,10 +19,10 @@ from idunno.base.text import one_line
 from idunno.models.hosted.devices import NO_CARDS, Cards, Slot
 from idunno.scheduler.core.common.messages import Assignment, ReplicaReport
 from idunno.scheduler.state.printed_lines import without_lines
-from idunno.worker.hosting.host import BACKOFF_FIRST_S, BACKOFF_MAX_S, ModelHost
-from idunno.worker.hosting.model_processes import release_at_exit
-from idunno.worker.hosting.replays import PendingReplay
-from idunno.worker.hosting.runner import Runner
+from idunno.worker.hosting.host import BACKOFF_MAX_S, ModelHost, backoff_s
+from idunno.worker.processes import reasons
+from idunno.worker.processes.life_cycle import Process
+from idunno.worker.processes.reasons import Reason
 
 log = logging.getLogger("idunno.worker")
 
@@ -40,8 +38,6 @@ class _Replica:
 
     slot: Slot
     is_assigned: bool = True
-    is_occupied: bool = False  # from before a load until its process is forgotten
-    runner: Runner | None = None  # once it has loaded
     task: asyncio.Task[None] | None = None  # that starts or ends a process beside the others
     wants_restart: bool = False
     error: str = ""
@@ -83,15 +79,20 @@ class GpuHost(ModelHost):
     def processes_max(self) -> int:
         return max(1, sum(map(self._is_ready, self._replicas.values())))
 
-    @property
-    def is_loading(self) -> bool:
-        return any(one.is_occupied and one.runner is None for one in self._replicas.values())
-
     def grow(self, count: int) -> None:
         """Only the scheduler adds replicas."""
 
-    async def end_idle_process(self) -> bool:
+    async def shed_process(self, reason: Reason) -> bool:
         return False
+
+    def on_stopping(self, process: Process, reason: Reason) -> None:
+        super().on_stopping(process, reason)
+        if process.has_served and process.slot in self._replicas:
+            self._replicas[process.slot].start_after_ms = self._loader.now_ms() + int(backoff_s(self.crashes) * 1000)
+
+    @property
+    def _is_loading(self) -> bool:
+        return any(one.slot is not None and one.revision is None for one in self.processes.active)
 
     # -- slots -------------------------------------------------------------------------------------
 
@@ -107,104 +108,75 @@ class GpuHost(ModelHost):
                 self._on_change(self)
             await asyncio.sleep(CHECK_S)
 
+    def _process_in(self, replica: _Replica) -> Process | None:
+        return next((one for one in self.processes.active if one.slot == replica.slot.number), None)
+
     def _is_ready(self, replica: _Replica) -> bool:
-        runner = replica.runner
-        return self.state == "ready" and runner is not None and runner.alive and not runner.is_stopping
+        process = self._process_in(replica)
+        return self.state == "ready" and process is not None and process.state == "serving" and process.is_alive
 
     def _may_start(self, replica: _Replica) -> bool:
         is_due = self._loader.now_ms() >= replica.start_after_ms
-        return self.state == "ready" and is_due and not replica.is_occupied and _is_done(replica.task)
+        return self.state == "ready" and is_due and self._process_in(replica) is None and _is_done(replica.task)
 
     def _vacate(self, number: int, replica: _Replica) -> None:
         """One step towards giving up a slot."""
-        if replica.runner is not None:
-            if _is_done(replica.task):
-                replica.task = self._tasks.begin(self._replacer.retire(replica.runner), "end a replica")
-        elif replica.task is not None and not replica.task.done():
-            if not replica.task.cancelling():
+        process = self._process_in(replica)
+        if replica.task is not None and not replica.task.done():
+            if (process is None or process.state != "serving") and not replica.task.cancelling():
                 replica.task.cancel()  # its cards may be another deployment's by now
-        elif not replica.is_occupied:
+        elif process is None:
             del self._replicas[number]
+        elif process.state == "serving":
+            replica.task = self._tasks.begin(self._replacer.retire(process, reasons.CARDS), "end a replica")
 
     async def _start_in(self, replica: _Replica) -> None:
         try:
-            await self._loader.reserve(self.key)
-            if self.state != "ready" or replica.is_occupied:
-                self._loader.release_process(self.key)
+            process = await self._loader.reserve(self.key)
+            if self.state != "ready" or self._process_in(replica) is not None:
+                self.processes.retire(process, reasons.NOT_STARTED)
                 return
-            try:
-                runner = await self._load_in(replica)
-            except BaseException:
-                self._on_process_lost()
-                raise
-            await self.release(runner, done=False)
-            self._loader.notify()
+            process.slot = replica.slot.number
+            await self.load_extra(process)
         except IdunnoError as error:
             log.warning("replica not started", extra={"model": self.key[0], "error": str(error)})
             replica.error = one_line(without_lines(str(error)), characters_max=ERROR_CHARS_MAX)
             replica.start_after_ms = self._loader.now_ms() + int(BACKOFF_MAX_S * 1000)
 
-    async def _load(
-        self, *, is_private: bool = False, replaces: Runner | None = None, cards: Cards = NO_CARDS
-    ) -> Runner:
-        vacant = [one for one in self._replicas.values() if one.is_assigned and not one.is_occupied]
-        if not vacant:
+    async def _load_into(
+        self, process: Process, *, is_private: bool, replaces: Process | None, cards: Cards = NO_CARDS
+    ) -> None:
+        replica = self._replicas.get(process.slot) if process.slot is not None else self._vacant()
+        if replica is None or not replica.is_assigned:
             raise NotReady(f"model {self.key[0]} has no GPU reserved here for another process")
-        replica = min(vacant, key=lambda one: (not one.wants_restart, bool(one.error), one.slot.number))
-        return await self._load_in(replica, is_private=is_private)
+        process.slot, share = replica.slot.number, self.assignment.needs.gpu_memory
+        cards = await self._loader.claim_cards(self.key, replica.slot.cards, share, process.claims)
+        await super()._load_into(process, is_private=is_private, replaces=None, cards=cards)
+        replica.error = ""
 
-    async def _load_in(self, replica: _Replica, *, is_private: bool = False) -> Runner:
-        replica.is_occupied = True
-        self._load_began_ms = self._loader.now_ms()
-        try:
-            with ExitStack() as claim:
-                cards = await self._loader.claim_cards(
-                    self.key, replica.slot.cards, self.assignment.needs.gpu_memory, claim
-                )
-                runner = await super()._load(is_private=is_private, cards=cards)
-                release_at_exit(runner, claim.pop_all())
-        except BaseException:
-            replica.is_occupied = False
-            raise
-        replica.runner, replica.error = runner, ""
-        return runner
+    def _vacant(self) -> _Replica | None:
+        vacant = [one for one in self._replicas.values() if one.is_assigned and self._process_in(one) is None]
+        return min(vacant, key=lambda one: (not one.wants_restart, bool(one.error), one.slot.number), default=None)
 
-    def _forget(self, runner: Runner) -> None:
-        super()._forget(runner)
-        for replica in self._replicas.values():
-            if replica.runner is runner:
-                replica.runner, replica.is_occupied = None, False
-                backoff_s = min(BACKOFF_MAX_S, BACKOFF_FIRST_S * 2.0 ** min(self._crashes, 16))
-                replica.start_after_ms = self._loader.now_ms() + int(backoff_s * 1000)
+    # -- replacing ---------------------------------------------------------------------------------
 
-    # -- replacing and replaying -------------------------------------------------------------------
-
-    async def _replace(self, old: Runner) -> None:
-        replica = next((one for one in self._replicas.values() if one.runner is old), None)
-        if replica is None:  # it has exited
+    async def _replace(self, old: Process, reason: Reason) -> None:
+        if old.state == "stopping" or old.slot not in self._replicas:
             return
+        replica = self._replicas[old.slot]
         replica.wants_restart = True
         try:
             end_ms = self._loader.now_ms() + TURN_S * 1000
-            while old.alive and not (replica.slot.may_restart or self.restarts.is_forbidden(old)):
+            while old.is_alive and not (replica.slot.may_restart or self.restarts.is_forbidden(old)):
                 if self._loader.now_ms() > end_ms:
                     raise NotReady(f"other replicas have been starting for {TURN_S:g} s: see `idunno models`")
                 await asyncio.sleep(CHECK_S)
             if replica.is_assigned:
-                await super()._replace(old)
+                await super()._replace(old, reason)
             else:
-                await self._replacer.retire(old)
+                await self._replacer.retire(old, reasons.CARDS)
         finally:
             replica.wants_restart = False
-
-    async def _load_after(self, replay: PendingReplay) -> Runner:
-        runner = await self._load_first(is_private=True)
-        await self._replay_on(runner, replay)
-        if not runner.alive:
-            await self._tasks.reapers.ended()
-            return await self._load_first()
-        runner.activate(self.processes.signatures.get(runner))
-        return runner
 
 
 def _is_done(task: asyncio.Task[None] | None) -> bool:

@@ -15,7 +15,8 @@ from idunno.scheduler.state.printed_lines import without_lines
 from idunno.worker.core.model_memory import Key
 from idunno.worker.core.sickness import Crashes, Sickness, in_words
 from idunno.worker.hosting.host import ModelHost
-from idunno.worker.hosting.runner import Runner
+from idunno.worker.processes import reasons
+from idunno.worker.processes.life_cycle import Process
 
 if TYPE_CHECKING:
     from idunno.worker.agent import Agent
@@ -30,15 +31,15 @@ class Healer:
 
     def __init__(self, cluster: Log, agent: Agent) -> None:
         self._machine, self._agent = cluster.machine, agent
-        self._sicknesses: dict[ModelHost, Sickness[Runner]] = {}
+        self._sicknesses: dict[ModelHost, Sickness[Process]] = {}
         self._healing: set[ModelHost] = set()
         self._crashes: dict[str, Crashes] = {}
 
     def failing_paths(self) -> Iterator[tuple[Key, str]]:
         """The versions of which a process has failed its health path twice in a row, and how."""
         for host in self._hosts():
-            for runner in host.processes.signatures:
-                for symptom in runner.symptoms():
+            for process in host.processes.serving:
+                for symptom in process.runner.symptoms():
                     if symptom.status is not None and symptom.lasted_s >= 1:
                         yield host.key, in_words(symptom, host.restarts.settings.health)
 
@@ -55,7 +56,7 @@ class Healer:
             self._count_crashes()
             self._sicknesses = {host: one for host, one in self._sicknesses.items() if not one.is_over(_now_s())}
             for host in self._hosts():
-                if host not in self._healing and any(runner.symptoms() for runner in host.processes.signatures):
+                if host not in self._healing and any(one.runner.symptoms() for one in host.processes.serving):
                     self._healing.add(host)
                     self._agent.background.begin(self._heal(host), f"heal model {host.key[0]}")
 
@@ -74,7 +75,7 @@ class Healer:
         sickness = self._sicknesses.setdefault(host, Sickness())
         try:
             for _ in range(host.processes.count):
-                symptoms = {runner: runner.symptoms() for runner in host.processes.signatures}
+                symptoms = {one: one.runner.symptoms() for one in host.processes.serving}
                 if (sick := sickness.next_to_replace(symptoms, _now_s())) is None:
                     return
                 if await _replace(host, *sick):
@@ -85,12 +86,13 @@ class Healer:
             self._healing.discard(host)
 
 
-async def _replace(host: ModelHost, runner: Runner, symptom: Symptom) -> bool:
+async def _replace(host: ModelHost, process: Process, symptom: Symptom) -> bool:
     """Returns whether a new process has taken its place."""
     log.warning("sick process is replaced", extra={"model": host.key[0]})
-    runner.note(f"idunno replaces this process: {in_words(symptom, host.restarts.settings.health)}")
+    runner, why = process.runner, in_words(symptom, host.restarts.settings.health)
+    runner.note(f"idunno replaces this process: {why}")
     try:
-        await host.heal(runner)
+        await host.heal(process, reasons.sick(why))
     except IdunnoError as error:
         runner.note(f"idunno will try again, because the new process has failed: {without_lines(str(error))}")
         return False

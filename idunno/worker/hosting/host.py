@@ -1,67 +1,62 @@
-# Hosts one model version on this worker: loads it on demand, and supervises its processes.
+# The state of one model version on this worker: whether it is loaded, and when it is loaded again.
+# setup.py sets it up, and processes/life_cycle.py has the life of each of its processes.
 #
-# Rule 1: The first worker that loads a version stores its signature, which all processes use. Other
-#         workers then accept its tasks without loading it: the model is *asleep* there.
-# Rule 2: A task wakes (loads) the model. It gets more processes (core/cores.py) if memory allows
-#         and tasks or the scheduler (keeper.py) need them. It is evicted, and so asleep again, when
-#         other models need the memory (loads.py), or it is idle (unloader.py). The scheduler learns
-#         that only from polls.
-# Rule 3: A process that dies, busy or idle, is replaced with backoff. While the model has no
+# Rule 1: A version that is set up but not loaded is *asleep*. A task or request wakes (loads) it.
+#         It gets more processes (core/cores.py) if memory allows and tasks or the scheduler
+#         (keeper.py) need them. It is asleep again when other models need the memory (loads.py), or
+#         it is idle (unloader.py). The scheduler learns that only from polls.
+# Rule 2: A process that dies, busy or idle, is replaced with backoff. While the model has no
 #         process, its tasks are returned to the scheduler, where any worker can take them. The same
 #         applies during the backoff after a load found no memory.
-# Rule 4: A failure of the first set-up is reported at once. A failure to restart is reported after
+# Rule 3: A failure of the first set-up is reported at once. A failure to restart is reported after
 #         RESTARTS_MAX consecutive attempts. After either, only a load makes the version ready.
-# Rule 5: Rows of the serving version are replayed in a process that serves nothing, and that ends
-#         before the first one that does. The same holds for a deploy's example. Until that has
-#         passed, no signature is stored, so no worker reports the version ready.
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final
 
 from idunno.base.errors import Exhausted, IdunnoError, LoadFailed, NotReady
-from idunno.base.tasks import for_each
-from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models.findings import findings_of
-from idunno.models.hosted.devices import NO_CARDS, Cards, DeviceUse, why_not_on_gpu
-from idunno.models.kinds import kind
+from idunno.models.hosted.devices import NO_CARDS, Cards, DeviceUse
 from idunno.models.signature import Signature, with_timeouts
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.scheduler.state.printed_lines import without_lines
 from idunno.sdfs.client.file_client import FileClient
-from idunno.sdfs.core.environment_names import is_wheel
 from idunno.worker.core.cores import Cores
-from idunno.worker.core.process_spec import ProcessSpec
 from idunno.worker.core.recent_cost import RecentCost
-from idunno.worker.hosting.example_check import ExampleCheck
 from idunno.worker.hosting.host_tasks import HostTasks
-from idunno.worker.hosting.loads import Content, ModelLoader
+from idunno.worker.hosting.loads import ModelLoader
 from idunno.worker.hosting.model_code import ModelCode, Unresolvable
-from idunno.worker.hosting.model_processes import MEASURE_MS, ModelProcesses
 from idunno.worker.hosting.process_queue import ProcessQueue
 from idunno.worker.hosting.replacer import Replacer
-from idunno.worker.hosting.replays import PendingReplay, PrepareReplay, VersionRefused
+from idunno.worker.hosting.replays import PrepareReplay, VersionRefused
 from idunno.worker.hosting.restarts import Restarts, SettingsSource
-from idunno.worker.hosting.runner import CodeFailed, Runner
-from idunno.worker.hosting.states import SERVING_STATES, TRANSITIONS, load_progress, next_state, wait_reason
+from idunno.worker.hosting.runner import CodeFailed
+from idunno.worker.hosting.setup import FilesOf, VersionSetup
+from idunno.worker.hosting.starter import ProcessStarter
+from idunno.worker.hosting.states import SERVING_STATES, TRANSITIONS, next_state, wait_reason
 from idunno.worker.hosting.volume_access import VolumeBusy
 from idunno.worker.hosting.warm_runners import WarmRunners
+from idunno.worker.processes import reasons
+from idunno.worker.processes.life_cycle import Process, ProcessTable
+from idunno.worker.processes.reasons import Reason
+from idunno.worker.processes.threads import ProcessThreads
 from idunno.worker.storage.cache import Cache
 from idunno.worker.storage.model_files import ModelFiles
-from idunno.worker.storage.signatures import StoredSignature, digest
 
 log = logging.getLogger("idunno.worker")
 
-REFRESH_S: Final = 5.0
-"""Timeout for reading the stored signature while a task waits in its slot. After that, the task
-decides on batching itself."""
 BACKOFF_FIRST_S: Final = 0.5
 BACKOFF_MAX_S: Final = 30.0
 RESTARTS_MAX: Final = 3
+
+
+def backoff_s(failures: int) -> float:
+    return min(BACKOFF_MAX_S, BACKOFF_FIRST_S * 2.0 ** min(failures, 16))
 
 
 class ModelHost:
@@ -76,7 +71,7 @@ class ModelHost:
         *,
         cores: Cores,
         local_path: Callable[[str], str],
-        files_of: Callable[[Assignment], Awaitable[Sequence[ModelFile]]],
+        files_of: FilesOf,
         on_change: Callable[[ModelHost], None],
         store: FileClient,
         code: ModelCode,
@@ -84,35 +79,25 @@ class ModelHost:
         settings: SettingsSource,
     ) -> None:
         self.assignment, self.state, self.error = assignment, "fetching", ""
-        self.cost = RecentCost()
-        self.displaced_ms = 0  # how long the set-up left no memory for another version of the model
+        self.latest = assignment  # only its fields that may change are read
         self.error_is_final = False  # the set-up would fail on every other worker too
         self.error_recurs = False  # it would fail again on this one
-        self.replay = b""  # the result of its replay, if this worker ran it
-        self._prepare_replay, self._is_replaying = prepare_replay, False
-        self.example = ExampleCheck()
-        self._files = ModelFiles(cache)
-        self.processes = ModelProcesses(assignment, runners, cores, self._on_exit, settings.volumes, loads.standby)
-        self._queue = ProcessQueue(self.key, self.processes, loads, lambda: self.state == "ready", self.load_extra)
-        self._tasks = HostTasks(self.key, self._on_task_failed)
-        self._replacer = Replacer(self, loads, self._queue, self._tasks)
-        self.restarts = Restarts(assignment, settings, self._replace)
-        self._has_spares = runners.is_on
-        self._local_path, self._files_of, self._on_change = local_path, files_of, on_change
-        self._store, self._loader = store, loads
-        self._code, self._exit_stack = code, AsyncExitStack()
-        self._shares_cores = False  # its engine does that itself, in one process
-        self.device: DeviceUse | None = None  # what its last load on a GPU found
-        self._signature_file: StoredSignature  # set by `_register`, which comes before all loads
         self.signature: Signature | None = None  # None: the model's runtime has no signatures
-        self._crashes = 0  # consecutive ones, with no completed task in between
-        self._memory_at_ms = 0  # when it was last measured
-        self._load_ms = 0  # how long the last load took
-        self._load_began_ms = 0
+        self.device: DeviceUse | None = None  # what its last load on a GPU found
+        self.crashes = 0  # consecutive ones, with no completed task or request in between
+        self.cost, self.files = RecentCost(), ModelFiles(cache)
+        self._loader, self._local_path, self._on_change = loads, local_path, on_change
+        self._tasks = HostTasks(self.key, self._on_task_failed)
+        self.processes = ProcessTable(self.key, self, self.forget_crashes)
+        self.threads = ProcessThreads(self.processes, cores)
+        self.starter = ProcessStarter(self, runners, settings.volumes, loads.standby)
+        self.queue = ProcessQueue(self, loads)
+        self._replacer = Replacer(self, loads)
+        self.restarts = Restarts(assignment, settings, self.processes, self._replace)
+        self.setup = VersionSetup(self, loads, code, store, files_of, prepare_replay)
+        self._load_ms = self._load_began_ms = 0  # of the last load
         self._memory_failures = 0  # consecutive loads that found no memory
-        self._load_allowed, self._must_test_load = asyncio.Event(), assignment.is_untried
-        if assignment.load:
-            self._load_allowed.set()
+        self._successor: Process | None = None  # the reservation for a restart
         self._recovery_needed = asyncio.Event()
 
     @property
@@ -124,12 +109,9 @@ class ModelHost:
         self._tasks.begin_once("supervise", self._supervise)
 
     def update(self, assignment: Assignment) -> None:
-        """The scheduler has sent the assignment again. If it allows the load, it is this worker's
-        turn, or another worker has loaded the version."""
-        self.processes.is_single = assignment.has_one_process
-        if assignment.load:
-            self._must_test_load = assignment.is_untried
-            self._load_allowed.set()
+        """The scheduler has sent the assignment again."""
+        self.latest = assignment
+        self.setup.update(assignment)
 
     @property
     def is_serving(self) -> bool:
@@ -140,13 +122,20 @@ class ModelHost:
         return self.signature is not None and self.signature.stepwise
 
     @property
+    def is_single(self) -> bool:
+        """Whether its process is the only one in the cluster, and so may have state."""
+        return self.latest.has_one_process
+
+    @property
     def has_one_process(self) -> bool:
-        return self._shares_cores or self.processes.is_single
+        return self.setup.shares_cores or self.is_single
 
     @property
     def processes_max(self) -> int:
         """The number of processes that fill the worker's cores."""
-        return self.processes.maximum(self._loader.now_ms())
+        if self.is_single or self.restarts.volumes.is_needed(self.key):
+            return 1
+        return self.threads.processes_max(self._loader.now_ms())
 
     @property
     def timed_signature(self) -> Signature | None:
@@ -154,25 +143,24 @@ class ModelHost:
         return None if self.signature is None else with_timeouts(self.signature, self.restarts.settings.timeouts)
 
     @property
-    def is_loading(self) -> bool:
-        """Whether a deploy waits for one of its processes."""
-        return self.state == "loading" and self.processes.count > 0
+    def folder(self) -> str:
+        """The path of its files, while they are pinned."""
+        return self._local_path(self.files.folder)
 
     @property
-    def progress(self) -> str:
-        """Progress for a client that waits for the deploy; "": nothing to report."""
-        if self._is_replaying:
-            return "trying the new version on recent rows"
-        loading_ms = self._loader.now_ms() - self._load_began_ms if self.is_loading else 0
-        return load_progress(loading_ms, self.restarts.settings.timeouts) or self._code.progress(*self.key)
+    def loading_ms(self) -> int:
+        """How long a deploy has waited for one of its processes; 0: none does."""
+        return self._loader.now_ms() - self._load_began_ms if self._is_loading else 0
+
+    # -- waking and unloading ----------------------------------------------------------------------
 
     @asynccontextmanager
     async def awake(self) -> AsyncIterator[None]:
         """Load the model if it is asleep, and keep it loaded for a task. Raises NotReady."""
         while not self._loader.begin(self.key):
             if not self.is_serving:
-                raise NotReady(f"model {self.assignment.model} is {self.state} here")
-            if self.state == "ready":  # it is draining, to free its memory
+                raise self.not_ready()
+            if self.state == "ready":  # it is draining, or its only process is being replaced
                 await self._loader.wait_for_change()
                 continue
             with self._loader.waiting_for(self.key):
@@ -182,106 +170,28 @@ class ModelHost:
         finally:
             self._loader.end(self.key)
 
+    def not_ready(self) -> NotReady:
+        return NotReady(f"model {self.assignment.model} is {self.state} here")
+
     async def wake(self, timeout_s: float) -> None:
         """Load the model for an online request if it is asleep. Raises NotReady with what the model
         is waiting for; the load then continues."""
         if not self.is_serving:
             obstacle = self.restarts.volumes.obstacle(self.key)
-            raise NotReady(obstacle or wait_reason(self.state, self.key, self._loader, self._files))
+            raise NotReady(obstacle or wait_reason(self.state, self.key, self._loader, self.files))
         self._loader.memory.on_request_waiting(self.key, self._loader.now_ms())
         self._loader.notify()
         try:
             async with asyncio.timeout(timeout_s), self.awake():
                 return
         except TimeoutError:
-            raise NotReady(wait_reason(self.state, self.key, self._loader, self._files)) from None
+            raise NotReady(wait_reason(self.state, self.key, self._loader, self.files)) from None
 
     async def prove(self, *, must_load: bool = False) -> bool:
         """Whether the version is known to load here, after a load if one is needed."""
         if self.state in ("asleep", "waking") and (must_load or not self._loader.is_proved(self.key)):
             await asyncio.wait([self._tasks.begin_once("wake", self._wake)])  # the supervisor handles a failure
         return self.is_serving
-
-    async def restart(self) -> None:
-        """Replace the processes in turn, or load the model if it has none. Raises IdunnoError."""
-        if self.state == "ready":
-            await self._tasks.join("replace", self.restarts.replace_now)
-        else:
-            await self._tasks.join("wake", self._wake)
-
-    async def heal(self, sick: Runner) -> None:
-        """Replace one process. Raises IdunnoError."""
-        await self._tasks.join("heal", partial(self.restarts.replace_sick, sick))
-
-    async def apply_threads(self, processes: int) -> None:
-        """As Replacer.apply_threads. Raises IdunnoError."""
-        await self._tasks.join("threads", partial(self._replacer.apply_threads, processes))
-
-    async def acquire(self) -> Runner:
-        """A process with the model loaded, for one task that keeps the model `awake`. The caller
-        must `release` it. Raises NotReady when there is none now."""
-        await self._refresh_signature()
-        while True:
-            runner = await self._queue.take()
-            if runner is None:
-                raise NotReady(f"model {self.assignment.model} is {self.state} here")
-            if runner.alive:
-                try:
-                    await self.processes.settle(runner, self.signature)
-                except BaseException:
-                    await self._reap(runner, crashed=not runner.alive)
-                    raise
-                return runner
-            await self._reap(runner, crashed=True)
-            if self.state != "ready":
-                raise NotReady(f"model {self.assignment.model} died here and is restarting")
-
-    async def store_batching(self, signature: Signature, runner: Runner) -> bool:
-        """Store the signature with a task's batching decision, and return whether its outputs are
-        valid. If another worker decided differently first, `runner` switches to that signature, and
-        the task must run again."""
-        if self.signature is None or not self.signature.batching.is_decided:  # else a concurrent task was faster
-            self.signature = await self._signature_file.write(signature)
-        stored, found = self.signature.batching, signature.batching
-        agreed = (stored.is_decided, stored.is_batched) == (found.is_decided, found.is_batched)
-        agreed = agreed and self.signature.outputs == signature.outputs
-        self.processes.signatures[runner] = self._signature_file.with_digest(signature)
-        await self.processes.settle(runner, self.signature)
-        return agreed
-
-    async def renew(self, dead: Runner) -> Runner:
-        """Replace a task's dead process. If this raises NotReady or ModelFailed, there is no
-        process to release."""
-        await dead.close()
-        self._forget(dead)
-        self._loader.restarts[self.key[0]] += not self.restarts.is_replacing
-        try:
-            if self.state != "ready":
-                raise NotReady(f"model {self.assignment.model} is {self.state} here")
-            return await self._load()
-        except BaseException:
-            self._on_process_lost()
-            raise
-
-    async def release(self, runner: Runner, *, done: bool) -> None:
-        """`done`: the task completed. Otherwise a process that is gone counts as a crash."""
-        if done:
-            self._crashes = 0
-            if runner.alive and self._loader.now_ms() >= self._memory_at_ms + MEASURE_MS:
-                self._measure(runner)
-        if runner.alive and self.state == "ready":
-            self.processes.idle.append(runner)
-        else:
-            await self._reap(runner, crashed=not runner.alive and not done)
-
-    async def sleep(self) -> bool:
-        """Unload the model, which no task needs now. Returns False if it is not loaded."""
-        if self.state != "ready":
-            return False
-        log.info("model unloaded", extra={"model": self.assignment.model, "version": self.assignment.version})
-        self._step("evicted")
-        await self._tasks.shielded(self._release_all())
-        return True
 
     def preload(self) -> None:
         """If the model is asleep, load it in the background, as far as loads.py allows."""
@@ -292,38 +202,159 @@ class ModelHost:
         """Start `count` more processes in the background, as far as there is unused memory."""
         self._tasks.begin_once("grow", partial(self._grow, count))
 
-    async def end_idle_process(self) -> bool:
-        """End an idle process, unless it is the only one. Returns whether one was ended."""
-        if self.processes.count < 2 or not self.processes.idle or self.restarts.is_replacing:
+    async def unload(self, reason: Reason) -> bool:
+        """Stop all processes, which no task needs now. Returns False if the model is not loaded."""
+        if self.state != "ready":
             return False
-        await self.end_process(self.processes.pop_least_needed())
+        log.info("model unloaded", extra={"model": self.assignment.model, "version": self.assignment.version})
+        self._step("evicted")
+        self._loader.standby.drop(self.key)
+        await self.processes.end(self.processes.serving, reason)
         return True
 
-    async def load_extra(self, replaces: Runner | None = None) -> None:
-        """Load one more process, for which memory is reserved."""
-        try:
-            runner = await self._load(replaces=replaces)
-        except BaseException:
-            self._on_process_lost()
-            raise
-        await self.release(runner, done=False)
+    async def shed_process(self, reason: Reason) -> bool:
+        """Stop the least needed of several idle processes. Returns whether there was one."""
+        idle = self.processes.idle
+        if self.processes.count < 2 or not idle or self.restarts.is_replacing:
+            return False
+        await self.processes.end([min(idle, key=lambda one: (one.is_main, one.runner.last_request_s))], reason)
+        return True
 
-    async def end_process(self, runner: Runner) -> None:
-        await self._tasks.shielded(self._reap(runner, crashed=False))
-
-    async def close(self, *last_work: Awaitable[None]) -> None:
+    async def close(self, reason: Reason = reasons.UNASSIGNED, *last_work: Awaitable[None]) -> None:
         """End the model's processes and release its files. Its tasks must end with `last_work`."""
         self._step("closed")
         self._tasks.cancel()
         await asyncio.gather(self.restarts.close(), *last_work)
-        await self._queue.close()
+        await self.queue.close()
         await self._tasks.ended()
-        await self._tasks.reapers.ended()
-        await self._release_all()
-        await self._exit_stack.aclose()
+        await self._end_all(reason)
+        await self.setup.close()
         self._loader.unregister(self.key, self)
 
+    # -- replacing processes -----------------------------------------------------------------------
+
+    async def restart(self) -> None:
+        """Replace the processes in turn, or load the model if it has none. Raises IdunnoError."""
+        if self.state == "ready":
+            await self._tasks.join("replace", self.restarts.replace_now)
+        else:
+            await self._tasks.join("wake", self._wake)
+
+    async def heal(self, sick: Process, reason: Reason) -> None:
+        """Replace one process. Raises IdunnoError."""
+        await self._tasks.join("heal", partial(self.restarts.replace_sick, sick, reason))
+
+    async def apply_threads(self, processes: int) -> None:
+        """As Replacer.apply_threads. Raises IdunnoError."""
+        await self._tasks.join("threads", partial(self._replacer.apply_threads, processes))
+
+    async def replace_in_place(self, old: Process, reason: Reason, *, is_taken: bool = False) -> Process:
+        """Stop a process that the caller has taken, and then load another into its memory."""
+        if self.state != "ready":
+            self.processes.retire(old, reason)
+            raise self.not_ready()
+        new = self._loader.reserve_again(self.key)
+        new.slot = old.slot
+        try:
+            await self.processes.end([old], reason)
+        except BaseException:
+            self.processes.retire(new, reasons.NOT_STARTED)
+            raise
+        return await self.load_extra(new, is_taken=is_taken)
+
+    async def _replace(self, old: Process, reason: Reason) -> None:
+        await self._replacer.replace(old, reason)
+
+    # -- loading -----------------------------------------------------------------------------------
+
+    async def load(self, process: Process, *, is_private: bool = False, replaces: Process | None = None) -> None:
+        """Load the model into a process whose memory is reserved. If this raises, that is gone."""
+        self._load_began_ms = self._loader.now_ms()
+        try:
+            await self._load_into(process, is_private=is_private, replaces=replaces)
+        except BaseException as error:
+            has_failed = isinstance(error, IdunnoError)
+            await self.processes.end([process], reasons.LOAD_FAILED if has_failed else reasons.NOT_STARTED)
+            raise
+
+    async def load_first(self, process: Process, *, is_private: bool = False) -> None:
+        """As `load`, for the only process, which is timed and measured."""
+        await self.load(process, is_private=is_private)
+        self._load_ms = self._loader.now_ms() - self._load_began_ms
+        try:
+            self._loader.record_need(self.key, process.runner.memory_bytes)
+            self._loader.memory.check_limit(self.key)
+        except IdunnoError:
+            await self.processes.end([process], reasons.LOAD_FAILED)
+            raise
+        self._loader.record_load(self.key, self.starter.load_ms)
+
+    async def load_extra(self, process: Process, *, replaces: Process | None = None, is_taken: bool = False) -> Process:
+        """As `load`, while the model is ready. Returns what serves now, which may be the standby.
+        `is_taken`: by the caller."""
+        if (standby := await self._activate_standby(process)) is not None:
+            process = standby
+        else:
+            await self.load(process, replaces=replaces)
+        if self.state != "ready" or process.state == "stopping":
+            await self.processes.end([process], reasons.NOT_STARTED)
+            raise self.not_ready()
+        process.is_taken = is_taken
+        self.processes.serve(process)
+        return process
+
+    async def _activate_standby(self, reservation: Process) -> Process | None:
+        if self._loader.standby.key != self.key or not self.processes.serving:
+            return None
+        try:
+            return await self.starter.activate_standby(reservation)
+        except BaseException:
+            self.processes.retire(reservation, reasons.NOT_STARTED)
+            raise
+
+    async def _load_into(
+        self, process: Process, *, is_private: bool, replaces: Process | None, cards: Cards = NO_CARDS
+    ) -> None:
+        await self.files.pin()
+        turn = self.restarts.volumes.turn(self.key, self._replacer.give_up_volume, may_wait=not self.is_serving)
+        async with turn, self._loader.gpu_for_load(self.key) as gpu:
+            load = partial(self.starter.load, process, gpu, cards, is_private=is_private, replaces=replaces)
+            await self.restarts.load(process, load, may_fall_back=replaces is None)
+        if self.starter.device is not None:
+            self.device = self._loader.memory.record_gpu_use(self.key, self.starter.device)
+
+    def _on_loaded(self, process: Process) -> None:
+        self._loader.on_loaded(self.key, self._load_ms, is_stepwise=self.is_stepwise)
+        self._step("loaded")
+        if process.state == "stopping":  # it has lost its ports or its volume meanwhile
+            self._begin_restart()
+        else:
+            self.processes.serve(process)
+
+    # -- what its table reports --------------------------------------------------------------------
+
+    def on_records_changed(self) -> None:
+        self._loader.on_records_changed(self.key)
+
+    def on_stopping(self, process: Process, reason: Reason) -> None:
+        if reason.cause == reasons.CRASH_CAUSE:
+            self.crashes += 1
+            self._loader.restarts[self.key[0]] += 1
+        if self.state == "ready" and not self.processes.count:
+            self._begin_restart()
+
+    def on_exit(self, process: Process, reason: Reason) -> None:
+        if not self.processes.records and self.state in ("asleep", "waiting for memory"):
+            self._let_go()
+
+    def forget_crashes(self) -> None:
+        self.crashes = 0
+
     # -- inside ------------------------------------------------------------------------------------
+
+    @property
+    def _is_loading(self) -> bool:
+        return self.state == "loading" and self.processes.count > 0
 
     def _step(self, event: str) -> None:
         new = next_state(self.state, event, self.key)
@@ -343,132 +374,40 @@ class ModelHost:
                 self._step("failed")
 
     async def _supervise(self) -> None:
-        model = self.assignment.model
         try:
-            await self._register()
-            async with self._loader.signature_reads:
-                self.signature = await self._signature_file.read()
-            if self._must_set_up():
-                await self._set_up()
-            else:
-                self._step("signature read")
-            log.info("model ready", extra={"model": model, "version": self.assignment.version})
+            await self._set_up()
+            log.info("model ready", extra={"model": self.assignment.model, "version": self.assignment.version})
             self.preload()
             while True:
                 await self._recovery_needed.wait()
                 self._recovery_needed.clear()
                 if self.state == "waiting for memory":
-                    await asyncio.sleep(min(BACKOFF_MAX_S, BACKOFF_FIRST_S * 2.0 ** min(self._memory_failures, 16)))
+                    await asyncio.sleep(backoff_s(self._memory_failures))
                     self._step("retry")
                 else:
                     await self._restart()
         except IdunnoError as error:
-            self.error = without_lines(str(error))  # every user can read it
-            self.error_is_final = isinstance(error, Unresolvable | VersionRefused)
-            is_closed = not (
-                self.restarts.settings.has_effects or self.assignment.is_upstream or self.assignment.needs.gpu
-            )
-            if isinstance(error, CodeFailed) and is_closed:
-                self.error_recurs, self.error_is_final = True, error.recurs == "everywhere"
-            self._loader.on_causes(self.key, findings_of(error))
-            log.warning("model not set up", extra={"model": model, "error": self.error})
-            self._step("failed")
-            await self._release_all()
-
-    def _must_set_up(self) -> bool:
-        """Another worker's load says nothing about this one's GPU."""
-        has_failed = self.key in self._loader.failures
-        return self.signature is None or self._must_test_load or has_failed or self.assignment.needs.gpu
-
-    async def _register(self) -> None:
-        """Install the model's packages or image, and make it known to the cache and the loader."""
-        of_kind, files = kind(self.assignment.runtime), await self._files_of(self.assignment)
-        needs = self.assignment.needs
-        if (on_gpu := needs.gpu and not needs.gpus) and (refusal := why_not_on_gpu(of_kind.name)):
-            raise Unresolvable(refusal)
-        await self._code.admit(self.assignment)
-        await self.restarts.prepare()
-        network = await self._code.network(self.assignment, files)
-        if ports := self.restarts.settings.ports:  # a node that refuses them says so before any load
-            self._exit_stack.enter_context(self._code.granted_network(self.assignment, ports))
-        hold = self._exit_stack.enter_async_context
-        environment = await hold(self._code.environment(self.assignment, files, self._load_allowed))
-        image = await hold(self._code.image(self.assignment, files))
-        fetched = await hold(self._code.fetched(self.assignment, files))
-        self._shares_cores = of_kind.one_process or on_gpu
-        spec = ProcessSpec(environment, network, of_kind.listens, None, image, self.restarts.settings, fetched)
-        self.processes.set_up(of_kind, spec, self._code)
-        content = f"{of_kind.name} {digest(files)}"
-        if environment:  # the wheels are installed in it already
-            files = [file for file in files if not is_wheel(file.path)]
-        self.processes.choose_layout(of_kind, files)
-        self._exit_stack.callback(self._files.hold(files))
-        spare = self.processes.spare if self._has_spares else None
-        await self._loader.register(self.key, self, Content(content, self._files.size, spare, on_gpu, bool(needs.gpus)))
-        self._signature_file = StoredSignature(self._store, *self.key, files)
+            self._fail(error)
+            await self._end_all(reasons.VERSION_FAILED)
 
     async def _set_up(self) -> None:
-        """Load a version that no worker has loaded yet, and store its signature if it has none."""
-        if not self._load_allowed.is_set():  # another worker goes first
-            await self._files.prefetch()
-            await self._load_allowed.wait()
-            self.signature = await self._signature_file.read()
-            if not self._must_set_up():
-                self._step("signature read")
-                return
-        replay = await self._prepare_replay(*self.key) if self._prepare_replay and self._must_test_load else None
-        await self._files.pin()
+        await self.setup.install()
+        if not await self.setup.wait_for_turn():
+            self._step("signature read")
+            return
+        replay = await self.setup.fetch()
         self._step("fetched")
-        await self._loader.reserve(self.key)
-        displaces, began_ms = self._loader.displaces(self.key), self._loader.now_ms()
-        try:
-            if self.assignment.awaits_example and self.signature is None:
-                async with self._private_process() as runner:
-                    await self.example.run(runner, self.processes.signatures.get(runner))
-                    await self._store_signature(runner)  # which is from before the rows
-            if replay is not None and replay.has_rows:
-                await self._store_signature(await self._load_after(replay))
-            else:
-                await self._store_signature(await self._load_with_standby())
-            if replay is not None and not replay.has_rows:
-                self.replay = replay.conclude(self.signature)
-        finally:
-            self.displaced_ms = max(1, self._loader.now_ms() - began_ms) if displaces else 0
-        if self._must_test_load:  # it is about to serve, so the old version must not evict it
-            self._loader.memory.on_request_served(self.key, self._loader.now_ms())
-        self._on_loaded()
+        self._on_loaded(await self.setup.load(replay))
 
-    async def _store_signature(self, runner: Runner) -> None:
-        if self.signature is None and (derived := self.processes.signatures.get(runner)) is not None:
-            self.signature = await self._signature_file.write(derived)
-
-    @asynccontextmanager
-    async def _private_process(self) -> AsyncIterator[Runner]:
-        self._load_began_ms = self._loader.now_ms()
-        runner = await self._load(is_private=True)
-        try:
-            yield runner
-        finally:
-            await self.end_process(runner)
-
-    async def _load_after(self, replay: PendingReplay) -> Runner:
-        """The first process that serves. Raises VersionRefused."""
-        async with self._private_process() as runner:
-            await self._replay_on(runner, replay)
-        return await self._load_with_standby()
-
-    async def _replay_on(self, runner: Runner, replay: PendingReplay) -> None:
-        await self._store_signature(runner)  # before a row can get into it
-        self._is_replaying = True
-        try:
-            await replay.run(runner, self.signature)
-        finally:
-            self._is_replaying = False
-        self.replay = replay.conclude(self.signature)
-
-    async def _load_with_standby(self) -> Runner:
-        self._queue.prepare_standby(self._local_path(self._files.folder))
-        return await self._load_first()
+    def _fail(self, error: IdunnoError) -> None:
+        self.error = without_lines(str(error))  # every user can read it
+        self.error_is_final = isinstance(error, Unresolvable | VersionRefused)
+        is_closed = not (self.restarts.settings.has_effects or self.assignment.is_upstream or self.assignment.needs.gpu)
+        if isinstance(error, CodeFailed) and is_closed:
+            self.error_recurs, self.error_is_final = True, error.recurs == "everywhere"
+        self._loader.on_causes(self.key, findings_of(error))
+        log.warning("model not set up", extra={"model": self.assignment.model, "error": self.error})
+        self._step("failed")
 
     async def _preload(self) -> None:
         async def load() -> None:
@@ -477,50 +416,63 @@ class ModelHost:
 
         try:
             async with self._loader.prefetches:
-                await self._files.prefetch()
+                await self.files.prefetch()
             await self._loader.run_when_idle(self.key, load)
         except IdunnoError as error:  # the first task will retry
             log.info("model not prepared", extra={"model": self.assignment.model, "error": str(error)})
 
     async def _grow(self, count: int) -> None:
         async def add() -> None:
-            if self._queue.may_grow and await self._loader.evict_idle_for(self.key):
-                await self._queue.grow()
+            if self.queue.may_grow and await self._loader.evict_idle_for(self.key):
+                await self.queue.grow()
 
         is_loaded = self.state != "asleep"
-        if self._queue.may_grow if is_loaded else await self._loader.evict_idle_for(self.key):
+        if self.queue.may_grow if is_loaded else await self._loader.evict_idle_for(self.key):
             async with self.awake(), asyncio.TaskGroup() as group:
                 for _ in range(count - (not is_loaded)):
                     group.create_task(add())
 
     async def _wake(self) -> None:
         """Load the model again. On failure, schedule the recovery and raise NotReady."""
+        if self.state != "asleep":  # it has changed since this task was begun
+            raise self.not_ready()
         self._step("needed")
         try:
-            await self._tasks.reapers.ended()  # or they would release the new reservation
-            await self._loader.reserve(self.key)
-            await self._files.pin()
-            await self._load_first()
-        except VolumeBusy:
-            self._begin_backoff("died")  # the restart waits for the volume
-            raise
-        except (NotReady, Exhausted) as error:
+            await self.processes.stops_ended()
+            process = await self._loader.reserve(self.key)
+        except IdunnoError as error:
+            raise self._on_wake_failed(error, has_memory=False) from error
+        try:
+            await self.load_first(process)
+        except IdunnoError as error:
+            raise self._on_wake_failed(error, has_memory=True) from error
+        self._memory_failures = 0
+        self._on_loaded(process)
+
+    def _on_wake_failed(self, error: IdunnoError, *, has_memory: bool) -> NotReady:
+        """Schedule the recovery. Returns the error for those that wait."""
+        if isinstance(error, VolumeBusy):
+            self._begin_restart()  # which waits for the volume
+            return error
+        if isinstance(error, NotReady | Exhausted):
             self._memory_failures += 1
             if self._memory_failures >= RESTARTS_MAX:
                 self._loader.record_failure(self.key, str(error))
-            await self._release_all()
             self._begin_backoff("no memory")
-            raise NotReady(str(error)) from error
-        except IdunnoError as error:
-            if self.restarts.settings.health:  # each further attempt waits for the path again
-                self._loader.record_failure(self.key, str(error))
-            self._crashes += 1
-            self._begin_backoff("died")
-            raise LoadFailed(
-                f"model {self.assignment.model} could not be loaded: {without_lines(str(error))}"
-            ) from error
-        self._memory_failures = 0
-        self._on_loaded()
+            if not self.processes.records:
+                self._let_go()
+            return NotReady(str(error))
+        if self.restarts.settings.health:  # each further attempt waits for the path again
+            self._loader.record_failure(self.key, str(error))
+        self.crashes += 1
+        self._begin_restart(has_memory=has_memory)
+        return LoadFailed(f"model {self.assignment.model} could not be loaded: {without_lines(str(error))}")
+
+    def _begin_restart(self, *, has_memory: bool = True) -> None:
+        """The memory of the lost process stays reserved for its replacement."""
+        self._begin_backoff("died")
+        if has_memory and self.state == "restarting":
+            self._successor = self._loader.reserve_again(self.key)
 
     def _begin_backoff(self, event: str) -> None:
         if self.state != "closed":
@@ -531,103 +483,29 @@ class ModelHost:
     async def _restart(self) -> None:
         """Start a process, in up to RESTARTS_MAX attempts. Raises the error of the last one."""
         for failed in range(1, RESTARTS_MAX + 1):
-            if self._crashes:  # a process that we killed ourselves is replaced at once
-                await asyncio.sleep(min(BACKOFF_MAX_S, BACKOFF_FIRST_S * 2.0 ** min(self._crashes - 1, 16)))
+            if self.crashes:  # a process that we killed ourselves is replaced at once
+                await asyncio.sleep(backoff_s(self.crashes - 1))
+            process, self._successor = self._successor, None
             try:
-                if not self._loader.memory.models[self.key].processes:  # the failed load reserved no memory
-                    await self._loader.reserve(self.key)
-                await self._files.pin()
-                await self._load_first()
-                self._on_loaded()
+                process = process or await self._loader.reserve(self.key)
+                await self.load_first(process)
+                self._on_loaded(process)
                 return
             except IdunnoError as error:
                 log.warning("model not restarted", extra={"model": self.assignment.model, "error": str(error)})
                 if failed == RESTARTS_MAX:
                     raise
-                self._crashes += 1
+                self.crashes += 1
+                if process is not None:
+                    self._successor = self._loader.reserve_again(self.key)
 
-    async def _load_first(self, *, is_private: bool = False) -> Runner:
-        """Load the only process of the model, for which memory is reserved."""
-        self._load_began_ms = self._loader.now_ms()
-        runner = await self._load(is_private=is_private)
-        self._load_ms = self._loader.now_ms() - self._load_began_ms
-        self.processes.idle.append(runner)
-        self._measure(runner)
-        self._loader.memory.check_limit(self.key)
-        self._loader.record_load(self.key, self.processes.load_ms)
-        return runner
-
-    def _measure(self, runner: Runner) -> None:
-        self._memory_at_ms = self._loader.now_ms()
-        self._loader.record_memory(self.key, runner.memory_bytes)
-
-    def _on_loaded(self) -> None:
-        self._loader.memory.on_loaded(self.key, self._loader.now_ms(), self._load_ms, is_stepwise=self.is_stepwise)
-        self._loader.idle_changed.set()
-        self._loader.failures.pop(self.key, None)
-        self._step("loaded")
-
-    async def _release_all(self) -> None:
-        """End the idle processes, and give back memory and files."""
-        idle, self.processes.idle = self.processes.idle, []
-        await for_each(idle, self.end_process, len(idle))
-        self.processes.drop_choice()
+    async def _end_all(self, reason: Reason) -> None:
         await self._loader.standby.end(self.key)
-        self._loader.release(self.key, self)
-        self._files.release()
+        await self.processes.end(self.processes.records, reason)
+        self._let_go()
+
+    def _let_go(self) -> None:
+        """It has no process, and starts none by itself."""
+        self.threads.drop_choice()
+        self.files.release()
         self.restarts.volumes.leave(self.key)
-
-    async def _load(
-        self, *, is_private: bool = False, replaces: Runner | None = None, cards: Cards = NO_CARDS
-    ) -> Runner:
-        folder = self._local_path(self._files.folder)
-        turn = self.restarts.volumes.turn(self.key, self._replacer.retire, may_wait=not self.is_serving)
-        async with turn, self._loader.gpu_for_load(self.key) as gpu:
-            load = partial(self.processes.load, folder, self.signature, self._signature_file, gpu)
-            runner = await self.restarts.load(
-                partial(load, is_private=is_private, replaces=replaces, cards=cards), may_fall_back=replaces is None
-            )
-        if self.processes.device is not None:
-            self.device = self._loader.memory.record_gpu_use(self.key, self.processes.device)
-        return runner
-
-    async def _refresh_signature(self) -> None:
-        """Check whether another worker has decided on batching meanwhile. Raises NotReady."""
-        if self.signature is None or self.signature.batching.is_decided:
-            return
-        try:
-            self.signature = await self._signature_file.read(REFRESH_S) or self.signature
-        except IdunnoError as error:  # this task's rows can decide it too
-            log.info("signature not read", extra={"model": self.assignment.model, "error": str(error)})
-        if self.state != "ready":
-            raise NotReady(f"model {self.assignment.model} is {self.state} here")
-
-    def _on_exit(self, runner: Runner, had_requests: bool) -> None:
-        """A process may die of an online request, which no task would notice."""
-        if had_requests:
-            self._crashes = 0
-        if runner in self.processes.idle:
-            self.processes.idle.remove(runner)
-            self._tasks.reapers.begin(self._reap(runner, crashed=True), "end processes")
-
-    def _on_process_lost(self) -> None:
-        """A process has exited, or failed to start."""
-        if self.processes.count == 0 and self.state == "ready":
-            self._begin_backoff("died")  # its memory stays reserved for the replacement
-        elif self.state == "ready":
-            self._loader.release_process(self.key)
-
-    def _forget(self, runner: Runner) -> None:
-        self.processes.forget(runner)
-        self.restarts.forget(runner)
-
-    async def _replace(self, old: Runner) -> None:
-        await self._replacer.replace(old)
-
-    async def _reap(self, runner: Runner, *, crashed: bool) -> None:
-        self._forget(runner)
-        if crashed:
-            self._crashes += 1
-            self._loader.restarts[self.key[0]] += 1
-        self._on_process_lost()
-        await runner.close()

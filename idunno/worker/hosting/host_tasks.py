@@ -15,13 +15,12 @@ Work: TypeAlias = Callable[[], Coroutine[None, None, None]]
 
 
 class HostTasks(Tasks):
-    """At most one task of each name, and the reapers, which end processes uncancelled."""
+    """At most one task of each name."""
 
     def __init__(self, key: Key, failed: Failed) -> None:
         super().__init__(failed)
         self._key = key
         self._last: dict[Name, asyncio.Task[None]] = {}
-        self.reapers = Tasks(failed)
 
     def begin_once(self, name: Name, work: Work) -> asyncio.Task[None]:
         """The task of this name, which is started unless it still runs."""
@@ -36,7 +35,3 @@ class HostTasks(Tasks):
         if task.cancelled():
             raise NotReady(f"model {self._key[0]} version {self._key[1]} is not held here any more")
         task.result()
-
-    async def shielded(self, end: Coroutine[None, None, None]) -> None:
-        """Run `end` as a reaper, so that it completes even if the caller is cancelled."""
-        await asyncio.shield(self.reapers.begin(end, "end processes"))

@@ -12,9 +12,11 @@ from typing import Final
 
 from idunno.base.tasks import is_set_within
 from idunno.scheduler.core.common.messages import Kept
-from idunno.worker.core.model_memory import Key, Model
+from idunno.worker.core.held_model import Model
+from idunno.worker.core.model_memory import Key
 from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.loads import ModelLoader
+from idunno.worker.processes import reasons
 
 CHECK_S: Final = 1.0
 IDLE_CHECK_S: Final = 10.0
@@ -50,11 +52,11 @@ class Keeper:
             model = memory.models.get(key)
             if model is None or not host.is_serving:
                 continue
-            model.is_single = host.processes.is_single
+            model.is_single = host.is_single
             if (more := min(model.kept, host.processes_max) - model.processes) > 0:
                 host.grow(more)
             while self._has_too_many(host, model):
-                if not await host.end_idle_process():
+                if not await host.shed_process(reasons.ONE_PROCESS if host.has_one_process else reasons.SCALE_DOWN):
                     break
 
     def _has_too_many(self, host: ModelHost, model: Model) -> bool:

@@ -21,7 +21,9 @@ from idunno.models.hosted.stopping import STOP_TIMEOUT_MAX_S
 from idunno.scheduler.state.printed_lines import without_lines
 from idunno.worker.core.idle_models import IdleModels, Spare, is_quick
 from idunno.worker.core.model_memory import Key, ModelMemory, Step
-from idunno.worker.hosting.standby import Standby
+from idunno.worker.processes import reasons
+from idunno.worker.processes.life_cycle import Process
+from idunno.worker.processes.standby import Standby
 from idunno.worker.storage.quick_loads import QuickLoads
 
 if TYPE_CHECKING:
@@ -95,7 +97,8 @@ class ModelLoader:
             await self.wait_for_change()
         self.collect_request_times(key[0])  # for the new version to inherit
         self._hosts[key], self._contents[key] = host, content
-        self.memory.hold(key, content.file_bytes, on_gpu=content.on_gpu, is_pinned=content.is_pinned)
+        records = host.processes.records
+        self.memory.hold(key, content.file_bytes, records, on_gpu=content.on_gpu, is_pinned=content.is_pinned)
         self._recall(key)
 
     def _recall(self, key: Key) -> None:
@@ -127,7 +130,7 @@ class ModelLoader:
         """The usage of each model that has a process, or has lost one."""
         sizes = Counter[str]()
         for key in self.memory.resident:
-            sizes[key[0]] += self._hosts[key].processes.memory_bytes() + self.standby.memory_bytes(key)
+            sizes[key[0]] += sum(runner.memory_bytes for runner in self._hosts[key].processes.runners)
         return {model: ModelUsage(sizes[model], self.restarts[model]) for model in (*sizes, *self.restarts)}
 
     def unregister(self, key: Key, host: ModelHost) -> None:
@@ -160,16 +163,24 @@ class ModelLoader:
         self.memory.end(key, self.now_ms())
         self.notify()
 
-    def release_process(self, key: Key) -> None:
-        """A process of the model has exited, and is not replaced."""
-        self.memory.release_processes(key, 1)
+    @contextmanager
+    def using(self, key: Key) -> Iterator[None]:
+        """The model is not unloaded in this context, which counts as a task."""
+        self.memory.models[key].tasks += 1
+        try:
+            yield
+        finally:
+            self.end(key)
+
+    def on_records_changed(self, key: Key) -> None:
+        self.memory.on_records_changed(key)
         self.notify()
 
-    def release(self, key: Key, host: ModelHost) -> None:
-        """The model has no process any more."""
-        if self._hosts.get(key) is host:
-            self.memory.release_processes(key, self.memory.models[key].processes)
-        self.notify()
+    def on_loaded(self, key: Key, load_ms: int, *, is_stepwise: bool) -> None:
+        """Its first process is about to serve."""
+        self.memory.on_loaded(key, self.now_ms(), load_ms, is_stepwise=is_stepwise)
+        self.idle_changed.set()
+        self.failures.pop(key, None)
 
     def room(self) -> int:
         """See Poll.room."""
@@ -190,30 +201,35 @@ class ModelLoader:
     async def wait_for_change(self) -> None:
         await self._changed.wait()
 
-    async def reserve(self, key: Key) -> None:
-        """Wait for the memory that the model needs, and reserve it.
+    async def reserve(self, key: Key) -> Process:
+        """Wait for the memory that the model needs, and reserve it for a new process.
 
         Raises NotReady if there is none in time, and ModelFailed if there never will be.
         """
-        while not await self._reserve_in_time(key):
-            # A model that still stops has a deadline of its own, and frees its memory then.
-            if not any(self._hosts[other].state in ("asleep", "closed") for other in self.memory.resident):
+        while (process := await self._reserve_in_time(key)) is None:
+            # A process that still stops has a deadline of its own, and frees its memory then.
+            if not any(one.count("stopping") for one in self.memory.resident.values()):
                 raise NotReady(
                     f"model {key[0]} was not loaded within {ROOM_S:g} s, because the memory for models is "
                     f"in use: {self.memory.describe_usage()}"
                 )
+        return process
 
-    async def _reserve_in_time(self, key: Key) -> bool:
+    def reserve_again(self, key: Key) -> Process:
+        """Reserve the memory that a process of the model leaves for its successor."""
+        return self._hosts[key].processes.add(Process())
+
+    async def _reserve_in_time(self, key: Key) -> Process | None:
         self.collect_request_times()
         # The model whose turn it is may be waiting for the memory of this one's caller.
         turn = nullcontext() if self.memory.waiting_callers(key, self.now_ms()) else self._load_lock
         try:
             async with asyncio.timeout(ROOM_S), turn:
                 await self.standby.end()
-                await self._take_steps(lambda: self.memory.make_room(key, self.now_ms(), self.available()))
+                await self._take_steps(key, lambda: self.memory.make_room(key, self.now_ms(), self.available()))
+                return self.reserve_again(key)
         except TimeoutError:
-            return False
-        return True
+            return None
 
     @asynccontextmanager
     async def gpu_for_load(self, key: Key) -> AsyncIterator[Gpu | None]:
@@ -237,7 +253,7 @@ class ModelLoader:
                 claims.callback(self.notify)
                 claims.callback(self.memory.unclaim, gpus, share)
                 for gpu in gpus:
-                    await self._take_steps(partial(self._vacate, key, gpu))
+                    await self._take_steps(key, partial(self._vacate, key, gpu))
         except TimeoutError:
             raise NotReady(f"the earlier users of its GPUs have not stopped within {CARDS_S:g} s") from None
         return Cards(gpus, is_shared=bool(share))
@@ -253,10 +269,10 @@ class ModelLoader:
                 self.memory.on_request_served(key, at_ms)
                 self.memory.on_asked(key, at_ms)
 
-    def record_memory(self, key: Key, size: int) -> None:
+    def record_need(self, key: Key, size: int) -> None:
         """Record the private memory of one of the model's processes, in bytes. If it exceeds the
         estimate, other models are unloaded."""
-        self.memory.record_memory(key, size)
+        self.memory.record_need(key, size)
         if (waiting := self.standby.key) is not None and not self.memory.fits(waiting, self.available()):
             self.standby.drop()
         if (self._shrink_task is None or self._shrink_task.done()) and self.memory.is_over_limit:
@@ -264,12 +280,12 @@ class ModelLoader:
 
     async def _shrink(self, key: Key) -> None:
         async with self._load_lock:
-            await self._take_steps(lambda: self.memory.shrink(key, self.now_ms()))
+            await self._take_steps(key, lambda: self.memory.shrink(key, self.now_ms()))
 
     async def close(self) -> None:
         await end(self._shrink_task)
 
-    async def _take_steps(self, next_step: Callable[[], Step | None]) -> None:
+    async def _take_steps(self, key: Key, next_step: Callable[[], Step | None]) -> None:
         try:
             while True:
                 changed = self._changed
@@ -277,8 +293,9 @@ class ModelLoader:
                 step = next_step()
                 if step is None or step.can_load:
                     return
-                ended = [await self._hosts[other].end_idle_process() for other in step.spare]
-                ended += await asyncio.gather(*(self._hosts[other].sleep() for other in step.unload))
+                reason = reasons.memory_for(*key)
+                ended = [await self._hosts[other].shed_process(reason) for other in step.spare]
+                ended += await asyncio.gather(*(self._hosts[other].unload(reason) for other in step.unload))
                 if any(ended):
                     continue
                 left_s = None if step.again_ms is None else max(0.0, (step.again_ms - self.now_ms()) / 1000)
@@ -297,14 +314,11 @@ class ModelLoader:
         """Whether one more process of the model fits, and no other model waits for memory."""
         return not self._load_lock.locked() and self.memory.fits(key, self.available())
 
-    def try_reserve(self, key: Key) -> bool:
+    def try_reserve(self, key: Key) -> Process | None:
         """Reserve memory for one more process of the model, if there is some."""
         if self.standby.key != key:
             self.standby.drop()
-        if not self.has_room_for(key):
-            return False
-        self.memory.reserve(key)
-        return True
+        return self.reserve_again(key) if self.has_room_for(key) else None
 
     async def evict_idle_for(self, key: Key) -> bool:
         """Evict unused models so that a kept one can have another process. Returns whether it
@@ -314,7 +328,7 @@ class ModelLoader:
         self.collect_request_times()
         async with self._load_lock:
             idle_victims = self.memory.idle_victims(key, self.now_ms(), self.available())
-            await asyncio.gather(*(self._hosts[other].sleep() for other in idle_victims))
+            await asyncio.gather(*(self._hosts[other].unload(reasons.memory_for(*key)) for other in idle_victims))
         return self.memory.fits(key, self.available())
 
     async def run_when_idle(self, key: Key, load: Callable[[], Awaitable[None]]) -> None:

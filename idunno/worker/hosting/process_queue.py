@@ -1,59 +1,149 @@
-"""The tasks that wait for a process of one model, and the extra processes that start for them."""
+"""Lends the processes of one model to tasks, and starts extra ones for the tasks that wait."""
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from idunno.base.errors import IdunnoError
+from idunno.base.errors import IdunnoError, NotReady
 from idunno.base.tasks import Tasks
-from idunno.worker.core.model_memory import Key
+from idunno.models.signature import Signature
+from idunno.models.timeouts import LOAD_S
 from idunno.worker.hosting.loads import ModelLoader
-from idunno.worker.hosting.model_processes import ModelProcesses
 from idunno.worker.hosting.runner import Runner
+from idunno.worker.processes import reasons
+from idunno.worker.processes.life_cycle import Process
+from idunno.worker.processes.threads import MEASURE_MS
+
+if TYPE_CHECKING:
+    from idunno.worker.hosting.host import ModelHost
 
 log = logging.getLogger("idunno.worker")
 
 RETRY_MS: Final = 30_000
 """After an extra process has failed to load. The others serve the model meanwhile."""
-EXIT_CHECK_S: Final = 1.0
-"""The loader does not announce the exit of a process that it has already released."""
+REFRESH_S: Final = 5.0
+"""Timeout for reading the stored signature while a task waits in its slot. After that, the task
+decides on batching itself."""
 
 
 class ProcessQueue:
-    """`is_ready`: whether the model is loaded. `load_extra` makes one more idle process, for which
-    memory is reserved."""
+    """The part of a host that tasks call. Each of them keeps the model `awake`."""
 
-    def __init__(
-        self,
-        key: Key,
-        processes: ModelProcesses,
-        loader: ModelLoader,
-        is_ready: Callable[[], bool],
-        load_extra: Callable[[], Awaitable[None]],
-    ) -> None:
-        self._key, self._processes, self._loader = key, processes, loader
-        self._is_ready, self._load_extra = is_ready, load_extra
+    def __init__(self, host: ModelHost, loader: ModelLoader) -> None:
+        self._host, self._key, self._processes, self._loader = host, host.key, host.processes, loader
         self._turns: deque[object] = deque()
         self._tasks = Tasks()
-        self._loading = 0
-        self._retry_at_ms = 0
-        self._withdrawn: Runner | None = None
+        self._retry_at_ms = self._measured_at_ms = 0
 
     @property
     def may_grow(self) -> bool:
         """Whether the model may get another process now, if there is memory for it."""
-        now_ms = self._loader.now_ms()
-        if not self._is_ready() or now_ms < self._retry_at_ms or self._loader.memory.models[self._key].draining:
+        is_due = self._is_ready and self._loader.now_ms() >= self._retry_at_ms
+        has_just_failed = any(one.reason is reasons.LOAD_FAILED for one in self._processes.records)
+        if not is_due or has_just_failed or self._loader.memory.models[self._key].draining:
             return False
-        return self._processes.count < self._processes.maximum(now_ms)
+        return self._processes.count < self._host.processes_max
 
-    async def take(self) -> Runner | None:
-        """An idle process; None if the model is no longer ready.
+    async def acquire(self) -> Runner:
+        """A process with the model loaded. The caller must `release` it. Raises NotReady when there
+        is none now."""
+        await self._refresh_signature()
+        while not (process := await self._take()).is_alive:
+            self._processes.give_back(process)
+            if not self._is_ready:
+                raise NotReady(f"model {self._key[0]} died here and is restarting")
+        try:
+            await self._settle(process)
+        except BaseException:
+            if process.is_alive:
+                self._processes.retire(process, reasons.TASK)
+            self._processes.give_back(process)
+            raise
+        return process.runner
+
+    def release(self, runner: Runner, *, done: bool) -> None:
+        """`done`: the task completed. Otherwise a process that is gone counts as a crash."""
+        if (process := self._processes.find(runner)) is None:
+            return
+        if done:
+            self._host.forget_crashes()
+            if not runner.alive:
+                self._processes.retire(process, reasons.TASK)
+            elif self._loader.now_ms() >= self._measured_at_ms + MEASURE_MS:
+                self._measured_at_ms = self._loader.now_ms()
+                self._loader.record_need(self._key, runner.memory_bytes)
+        self._processes.give_back(process)
+
+    async def renew(self, dead: Runner) -> Runner:
+        """Replace a task's dead process. If this raises NotReady or ModelFailed, there is no
+        process to release."""
+        old = self._processes.find(dead)
+        if old is None or old.state == "stopping":  # whoever has stopped it starts the next one
+            raise NotReady(f"the process of model {self._key[0]} was stopped here")
+        self._loader.restarts[self._key[0]] += 1
+        return (await self._host.replace_in_place(old, reasons.TASK, is_taken=True)).runner
+
+    async def store_batching(self, signature: Signature, runner: Runner) -> bool:
+        """Store the signature with a task's batching decision, and return whether its outputs are
+        valid. If another worker decided differently first, `runner` switches to that signature, and
+        the task must run again."""
+        host, file = self._host, self._host.setup.signature_file
+        if host.signature is None or not host.signature.batching.is_decided:  # else a concurrent task was faster
+            host.signature = await file.write(signature)
+        stored, found = host.signature.batching, signature.batching
+        agreed = (stored.is_decided, stored.is_batched) == (found.is_decided, found.is_batched)
+        agreed = agreed and host.signature.outputs == signature.outputs
+        if (process := self._processes.find(runner)) is not None:
+            process.signature = file.with_digest(signature)
+            await self._settle(process)
+        return agreed
+
+    async def withdraw(self, process: Process) -> bool:
+        """Take this process once its task has ended, before any other task does. False: it no
+        longer serves."""
+        process.is_withdrawn = True
+        try:
+            while process.state != "stopping" and not process.is_idle:
+                await self._loader.wait_for_change()
+        finally:
+            process.is_withdrawn = False
+        if is_idle := process.is_idle:
+            process.is_taken = True
+        return is_idle
+
+    async def grow(self) -> None:
+        """Start one more process, if it fits the cores and the free memory."""
+        if not self.may_grow or (process := self._loader.try_reserve(self._key)) is None:
+            return
+        try:
+            with self._loader.using(self._key):  # the model stays loaded, even if its tasks end first
+                await self._host.load_extra(process)
+        except IdunnoError as error:
+            log.warning("extra model process not started", extra={"model": self._key[0], "error": str(error)})
+            self._retry_at_ms = self._loader.now_ms() + RETRY_MS
+
+    def prepare_standby(self) -> None:
+        """Start a standby beside the load of the first process, if a core and memory are free."""
+
+        async def first_load() -> None:
+            while not self._is_ready:  # a failure or a lack of memory ends the standby
+                await self._loader.wait_for_change()
+
+        starter = self._host.starter
+        if starter.may_have_standby and self._loader.has_room_for(self._key) and not self._loader.is_busy():
+            starter.begin_standby(first_load)
+
+    async def close(self) -> None:
+        await self._tasks.end()
+
+    @property
+    def _is_ready(self) -> bool:
+        return self._host.state == "ready"
+
+    async def _take(self) -> Process:
+        """An idle process. Raises NotReady if the model is no longer ready.
 
         Tasks get processes in turn, so that an input is read front to back. One that waits starts
         another process, but takes the first that is free: a load can outlast the job.
@@ -61,62 +151,38 @@ class ProcessQueue:
         turn = object()
         self._turns.append(turn)
         try:
-            while self._is_ready():
-                free = [runner for runner in self._processes.idle if runner is not self._withdrawn]
+            while self._is_ready:
+                free = [one for one in self._processes.idle if not one.is_withdrawn]
                 if free and self._turns[0] is turn:
-                    return self._processes.take_for_task(free[-1])
+                    process = max(free, key=lambda one: one.given_back)
+                    process.is_taken, process.runner.task_threads = True, self._host.threads.for_task(process)
+                    return process
                 if self.may_grow:
                     self._tasks.begin(self._grow_if_needed(), f"grow model {self._key[0]}")
                 await self._loader.wait_for_change()  # a task or a load ends
-            return None
+            raise self._host.not_ready()
         finally:
             self._turns.remove(turn)
             if self._turns:
                 self._loader.notify()
 
-    async def withdraw(self, runner: Runner) -> bool:
-        """Take this process once its task has ended, before any other task does. False: it has
-        exited."""
-        self._withdrawn = runner
-        try:
-            while runner.alive:
-                if runner in self._processes.idle:
-                    self._processes.idle.remove(runner)
-                    return True
-                with suppress(TimeoutError):
-                    await asyncio.wait_for(self._loader.wait_for_change(), EXIT_CHECK_S)
-            return False
-        finally:
-            self._withdrawn = None
-
-    async def grow(self) -> None:
-        """Start one more process, if it fits the cores and the free memory."""
-        if not self.may_grow or not self._loader.try_reserve(self._key):
-            return
-        self._loading += 1
-        self._loader.begin(self._key)  # the model stays loaded, even if its tasks end first
-        try:
-            await self._load_extra()
-        except IdunnoError as error:
-            log.warning("extra model process not started", extra={"model": self._key[0], "error": str(error)})
-            self._retry_at_ms = self._loader.now_ms() + RETRY_MS
-        finally:
-            self._loading -= 1
-            self._loader.end(self._key)
-
-    def prepare_standby(self, folder: str) -> None:
-        """Start a standby beside the load of the first process, if a core and memory are free."""
-
-        async def first_load() -> None:
-            while not self._is_ready():  # a failure or a lack of memory ends the standby
-                await self._loader.wait_for_change()
-
-        if self._processes.may_have_standby and self._loader.has_room_for(self._key) and not self._loader.is_busy():
-            self._processes.begin_standby(folder, first_load)
-
-    async def close(self) -> None:
-        await self._tasks.end()
-
     async def _grow_if_needed(self) -> None:
-        if len(self._turns) > len(self._processes.idle) + self._loading:
+        taken = sum(one.is_taken for one in self._processes.serving)
+        if len(self._turns) > self._processes.count - taken:
             await self.grow()
+
+    async def _settle(self, process: Process) -> None:
+        """Give the process the model's signature, if it uses another."""
+        if (signature := self._host.signature) is not None and process.signature != signature:
+            await process.runner.settle(signature, timeout_s=LOAD_S)
+            process.signature = signature
+
+    async def _refresh_signature(self) -> None:
+        """Check whether another worker has decided on batching meanwhile."""
+        host = self._host
+        if host.signature is None or host.signature.batching.is_decided:
+            return
+        try:
+            host.signature = await host.setup.signature_file.read(REFRESH_S) or host.signature
+        except IdunnoError as error:  # this task's rows can decide it too
+            log.info("signature not read", extra={"model": self._key[0], "error": str(error)})

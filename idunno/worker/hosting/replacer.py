@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from idunno.base.errors import ModelFailed
 from idunno.base.tasks import for_each
 from idunno.models.hosted.stopping import WORK_S
-from idunno.worker.hosting.host_tasks import HostTasks
 from idunno.worker.hosting.loads import ModelLoader
-from idunno.worker.hosting.process_queue import ProcessQueue
 from idunno.worker.hosting.runner import Runner
+from idunno.worker.processes import reasons
+from idunno.worker.processes.life_cycle import Process
+from idunno.worker.processes.reasons import Reason
 
 if TYPE_CHECKING:
     from idunno.worker.hosting.host import ModelHost
@@ -20,58 +22,63 @@ if TYPE_CHECKING:
 class Replacer:
     """The part of a host that does so. A process first finishes its task and its requests."""
 
-    def __init__(self, host: ModelHost, loader: ModelLoader, queue: ProcessQueue, tasks: HostTasks) -> None:
-        self._host, self._loader, self._queue, self._tasks = host, loader, queue, tasks
+    def __init__(self, host: ModelHost, loader: ModelLoader) -> None:
+        self._host, self._processes, self._loader = host, host.processes, loader
 
-    async def replace(self, old: Runner) -> None:
+    async def replace(self, old: Process, reason: Reason) -> None:
         """With a volume or reserved GPUs, or without memory for a second process, the old one ends
         first."""
         host, volumes = self._host, self._host.restarts.volumes
         await volumes.wait(host.key)  # the old one serves while a new volume is prepared
-        while host.state in ("loading", "restarting"):
+        while old.state == "starting":
             await self._loader.wait_for_change()
+        if old.state == "stopping":
+            await self._processes.end([old], reason)
+            return
         self._loader.standby.drop(host.key)  # it is as old, and has the same settings
         async with host.awake():
-            if not old.alive:
+            if old.state != "serving":
                 return
             if host.restarts.stops_first:
-                await self._stop_and_start(old)
-            elif await self._loader.evict_idle_for(host.key) and self._loader.try_reserve(host.key):
-                await host.load_extra(replaces=old)
-                self._loader.notify()
-                await self.retire(old)
+                await self._stop_and_start(old, reason)
+            elif await self._loader.evict_idle_for(host.key) and (new := self._loader.try_reserve(host.key)):
+                await host.load_extra(new, replaces=old)
+                await self.retire(old, reason)
             elif host.restarts.error:
                 raise ModelFailed(host.restarts.error)
             else:
-                await self._stop_and_start(old)
+                await self._stop_and_start(old, reason)
 
     async def apply_threads(self, wanted: int) -> None:
         """One step towards `wanted` processes with the chosen threads. They start first, so that no
         capacity is lost. If memory is short, one old process ends before its replacement starts."""
-        host, processes = self._host, self._host.processes
+        host, processes = self._host, self._processes
         async with host.restarts.turn:
             if host.state != "ready" or self._loader.memory.models[host.key].draining:
                 return
             async with host.awake():
-                outdated = processes.with_other_threads()
+                outdated = host.threads.outdated()
                 missing = range(min(wanted + len(outdated) - processes.count, self._starts_max()))
                 await for_each(missing, lambda _: self._add_if_it_fits(), len(missing))
-                if len(processes.threads) >= wanted + len(outdated):
+                if len(processes.serving) >= wanted + len(outdated):
                     await self._retire_for_speed(outdated)
-                elif len(processes.threads) == processes.count:  # else one still loads
+                elif len(processes.serving) == processes.count:  # else one still loads
                     await self._retire_for_speed([one for one in outdated if not one.has_long_work][:1])
                     await self._add_if_it_fits()
 
-    async def retire(self, old: Runner) -> None:
+    async def retire(self, old: Process, reason: Reason) -> None:
         """Returns when it is gone. If it was the last one, the host starts another as soon as its
         volume allows."""
         has_volume = self._host.restarts.volumes.is_needed(self._host.key)  # else nothing waits for its task
-        try:
+        with suppress(TimeoutError):  # its task is then given back
             async with asyncio.timeout(WORK_S if has_volume else None):
-                is_withdrawn = await self._queue.withdraw(old)
-        except TimeoutError:
-            is_withdrawn = False  # its task is given back, and releases it
-        await (self._host.end_process(old) if is_withdrawn else old.close())
+                await self._host.queue.withdraw(old)
+        await self._processes.end([old], reason)
+
+    async def give_up_volume(self, runner: Runner) -> None:
+        """As `retire`, for the writer of its volume."""
+        if (process := self._processes.find(runner)) is not None:
+            await self.retire(process, reasons.VOLUME)
 
     def _starts_max(self) -> int:
         """How many processes may load at once. Each would see the same free memory."""
@@ -81,23 +88,19 @@ class Replacer:
         key = self._host.key
         if not self._loader.has_room_for(key):
             await self._loader.evict_idle_for(key)
-        if self._loader.try_reserve(key):
-            await self._host.load_extra()
-            self._loader.notify()
+        if process := self._loader.try_reserve(key):
+            await self._host.load_extra(process)
 
-    async def _retire_for_speed(self, runners: list[Runner]) -> None:
+    async def _retire_for_speed(self, outdated: list[Process]) -> None:
         """Whether each may end is known only once its task has."""
-        processes = self._host.processes
-        for old in runners:
-            if not await self._queue.withdraw(old):
+        host = self._host
+        for old in outdated:
+            if not await host.queue.withdraw(old):
                 continue
-            if processes.is_single or old.has_long_work or len(processes.threads) < 2:
-                await self._host.release(old, done=False)
-            else:
-                old.note(f"idunno stops this process, to set the threads of each to {processes.chosen_threads}")
-                await self._host.end_process(old)
+            self._processes.give_back(old)
+            if not (host.is_single or old.has_long_work or len(self._processes.serving) < 2):
+                await self._processes.end([old], reasons.threads(host.threads.chosen))
 
-    async def _stop_and_start(self, old: Runner) -> None:
-        if await self._queue.withdraw(old):
-            await self._tasks.shielded(old.close())
-            await self._host.release(await self._host.renew(old), done=False)
+    async def _stop_and_start(self, old: Process, reason: Reason) -> None:
+        if await self._host.queue.withdraw(old):
+            await self._host.replace_in_place(old, reason)

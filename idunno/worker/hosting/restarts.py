@@ -12,29 +12,22 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 from typing import Final
 
 from idunno.base import tasks
 from idunno.base.errors import IdunnoError, ModelFailed
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.core.model_memory import Key
-from idunno.worker.core.process_spec import NO_SETTINGS, ProcessSettings
-from idunno.worker.hosting.runner import Runner
+from idunno.worker.core.process_spec import ProcessSettings, Revision
 from idunno.worker.hosting.volume_access import VolumeAccess
+from idunno.worker.processes import reasons
+from idunno.worker.processes.life_cycle import Process, ProcessTable
+from idunno.worker.processes.reasons import Reason
 
 log = logging.getLogger("idunno.worker")
 
 RETRY_FIRST_S: Final = 10.0
 RETRY_MAX_S: Final = 600.0
-
-
-@dataclass(frozen=True, slots=True)
-class Revision:
-    """The settings of a version's processes at one time."""
-
-    id: object = None  # as from SettingsSource.revision
-    settings: ProcessSettings = NO_SETTINGS
 
 
 class SettingsSource:
@@ -63,13 +56,16 @@ class Restarts:
     """`replace` puts a new process in the place of one."""
 
     def __init__(
-        self, assignment: Assignment, source: SettingsSource, replace: Callable[[Runner], Awaitable[None]]
+        self,
+        assignment: Assignment,
+        source: SettingsSource,
+        processes: ProcessTable,
+        replace: Callable[[Process, Reason], Awaitable[None]],
     ) -> None:
-        self._assignment, self._source, self._replace = assignment, source, replace
+        self._assignment, self._source, self._processes, self._replace = assignment, source, processes, replace
         self._key = assignment.model, assignment.version
         self.volumes = source.volumes
         self._working = Revision(None, ProcessSettings(ports=assignment.access.ports))
-        self._revisions: dict[Runner, Revision] = {}
         self._failure: tuple[object, str] = None, ""  # a revision, and why it did not load
         self._hosts: tuple[str, ...] = ()
         self._changed = asyncio.Event()
@@ -108,32 +104,42 @@ class Restarts:
 
     async def prepare(self) -> None:
         """Read the settings at the set-up, which may load nothing. Raises as their source does."""
-        self._working = await self._source.read(self._assignment)
+        self._working = await self.read()
 
-    async def load(self, load: Callable[[ProcessSettings], Awaitable[Runner]], *, may_fall_back: bool) -> Runner:
-        """A process that `load` has started with the settings."""
+    async def read(self) -> Revision:
+        """The current settings. Raises as their source does."""
+        return await self._source.read(self._assignment)
+
+    async def load(
+        self, process: Process, load: Callable[[ProcessSettings], Awaitable[None]], *, may_fall_back: bool
+    ) -> None:
+        """Let `load` start the process with the settings."""
         if self._is_healing and self.error and self._source.allows(self._key, self.settings):
             used = self._working
-            return self._adopt(await load(used.settings), used)
+            await load(used.settings)
+            self.adopt(process, used)
+            return
         revision = self._source.revision(self._key)
         try:
-            used = await self._source.read(self._assignment)
-            runner = await load(used.settings)
+            used = await self.read()
+            await load(used.settings)
             self._working, self._failure = used, (None, "")
         except ModelFailed as error:
             has_earlier = revision not in (None, self._working.id) and self._source.allows(self._key, self.settings)
             if not (may_fall_back and has_earlier):
                 raise
             used, self._failure = self._working, (revision, str(error))
-            runner = await load(used.settings)
-        return self._adopt(runner, used)
+            await load(used.settings)
+        self.adopt(process, used)
 
-    def forget(self, runner: Runner) -> None:
-        self._revisions.pop(runner, None)
+    def adopt(self, process: Process, used: Revision) -> None:
+        """It has loaded with these settings, which may be outdated by now."""
+        process.revision = used
+        self.check()
 
-    def is_forbidden(self, runner: Runner) -> bool:
+    def is_forbidden(self, process: Process) -> bool:
         """Whether rule 3 applies to it."""
-        return runner in self._forbidden()
+        return process in self._forbidden()
 
     def on_hosts(self, hosts: tuple[str, ...]) -> None:
         """With other host names, a health path that has failed may pass. Call `check` next."""
@@ -152,22 +158,23 @@ class Restarts:
     async def replace_now(self) -> None:
         """Replace each process once. Raises ModelFailed at the first that fails."""
         async with self.turn:
-            for old in list(self._revisions):
+            for old, _ in self._loaded():
                 try:
-                    await self._replace(old)
+                    await self._replace(old, reasons.RESTART)
                 except IdunnoError as error:
-                    raise ModelFailed(f"{error}; the old processes keep serving" if old.alive else str(error)) from None
+                    outcome = "; the old processes keep serving" if old.is_alive else ""
+                    raise ModelFailed(f"{error}{outcome}") from None
                 if self.error and self.stops_first:
                     raise ModelFailed(f"{self.error}; it has started again with its earlier settings")
 
-    async def replace_sick(self, old: Runner) -> None:
+    async def replace_sick(self, old: Process, reason: Reason) -> None:
         """Replace one process, also while the current settings do not load. Raises IdunnoError."""
         async with self.turn:
-            if self._is_closed or old not in self._revisions:
+            if self._is_closed or old.state != "serving":
                 return
             self._is_healing = True
             try:
-                await self._replace(old)
+                await self._replace(old, reason)
             except IdunnoError:
                 self._changed.set()  # the earlier settings have failed, so the current ones may work by now
                 raise
@@ -178,18 +185,17 @@ class Restarts:
         self._is_closed = True
         await tasks.end(self._task)
 
-    def _adopt(self, runner: Runner, used: Revision) -> Runner:
-        self._revisions[runner] = used
-        self.check()
-        return runner
+    def _loaded(self) -> list[tuple[Process, Revision]]:
+        """The processes whose end is not decided yet, with their settings."""
+        staying = (one for one in self._processes.active if one.is_alive)
+        return [(one, one.revision) for one in staying if one.revision is not None]
 
-    def _outdated(self) -> Runner | None:
+    def _outdated(self) -> Process | None:
         revision = self._source.revision(self._key)
-        return next((one for one, its in self._revisions.items() if one.alive and revision not in (None, its.id)), None)
+        return next((one for one, its in self._loaded() if revision not in (None, its.id)), None)
 
-    def _forbidden(self) -> list[Runner]:
-        living = ((one, its.settings) for one, its in self._revisions.items() if one.alive)
-        return [one for one, settings in living if not self._source.allows(self._key, settings)]
+    def _forbidden(self) -> list[Process]:
+        return [one for one, its in self._loaded() if not self._source.allows(self._key, its.settings)]
 
     async def _replace_all(self) -> None:
         pause_s = RETRY_FIRST_S
@@ -198,14 +204,13 @@ class Restarts:
             try:
                 if not (self.error and self.stops_first):
                     async with self.turn:
-                        await self._replace(old)
+                        await self._replace(old, reasons.SETTINGS)
             except IdunnoError as error:
                 self._failure = revision, str(error)
             if self.error:
                 log.warning("model not restarted with new settings", extra={"model": self._key[0]})
                 self._changed.clear()
-                for runner in self._forbidden():
-                    await runner.close()
+                await self._processes.end(self._forbidden(), reasons.SETTINGS)
                 retry_s = None if self.stops_first else pause_s
                 has_changed = await tasks.is_set_within(self._changed, retry_s)
                 pause_s = RETRY_FIRST_S if has_changed else min(2 * pause_s, RETRY_MAX_S)

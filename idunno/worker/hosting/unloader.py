@@ -14,6 +14,7 @@ from idunno.worker.core.model_memory import Key
 from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.loads import ModelLoader
 from idunno.worker.hosting.warm_runners import WarmRunners
+from idunno.worker.processes.reasons import IDLE
 
 CHECK_S: Final = 10.0
 """Online requests bypass the agent, so nothing tells it when a model has become idle."""
@@ -63,6 +64,6 @@ class Unloader:
     async def _unload_one(self) -> bool:
         self._loader.collect_request_times()
         for key in self._loader.idle.surplus(self._loader.now_ms()):
-            if (host := self._hosts.get(key)) is not None and self._may_end(key) and await host.sleep():
+            if (host := self._hosts.get(key)) is not None and self._may_end(key) and await host.unload(IDLE):
                 return True
         return False

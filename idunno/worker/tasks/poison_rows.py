@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import ModelFailed
 from idunno.ipc.control import Run, TaskResult
-from idunno.worker.hosting.host import ModelHost
+from idunno.worker.hosting.process_queue import ProcessQueue
 from idunno.worker.hosting.runner import ModelDied, NextTurn, Runner
 
 PARTS: Final = 16
@@ -38,11 +38,11 @@ class PoisonRows(ModelFailed):
 class Processes:
     """The processes that work for one task, one after another."""
 
-    def __init__(self, host: ModelHost, runner: Runner, clock: Callable[[], float], limit_s: float) -> None:
+    def __init__(self, queue: ProcessQueue, runner: Runner, clock: Callable[[], float], limit_s: float) -> None:
         self.runner: Runner | None = runner
         self.limit_s = limit_s
         self.next_turn: NextTurn | None = None  # set for a split
-        self._host, self._clock, self._began_s = host, clock, clock()
+        self._queue, self._clock, self._began_s = queue, clock, clock()
 
     @property
     def alive(self) -> bool:
@@ -59,7 +59,7 @@ class Processes:
             raise AssertionError("a task goes on without a process")
         if not self.runner.alive:
             dead, self.runner = self.runner, None
-            self.runner = await self._host.renew(dead)
+            self.runner = await self._queue.renew(dead)
         return self.runner
 
     async def run(self, request: Run) -> TaskResult:

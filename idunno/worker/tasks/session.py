@@ -63,7 +63,7 @@ class ModelSession:
         self._rehearse(request)
         count = await runner.count(request, timeout_s=self._processes.limit_s)
         if count.signature is not None:
-            await self._host.store_batching(count.signature, runner)
+            await self._host.queue.store_batching(count.signature, runner)
         return count
 
     async def sample(self, request: Sample) -> Sampled:
@@ -86,7 +86,7 @@ class ModelSession:
         self._rehearse(request)
         result = await runner.run(request, timeout_s=self._processes.limit_s)
         if result.signature is not None:  # the batch-invariance check has inflated the time
-            await self._host.store_batching(result.signature, runner)
+            await self._host.queue.store_batching(result.signature, runner)
             result = await runner.run(request, timeout_s=self._processes.limit_s)
         return result
 
@@ -105,7 +105,7 @@ class ModelSession:
         suspects = [row - offset for row in self._state.lease.poison if row - offset in rows]
         result = await run_task(processes, request, suspects)
         new, runner = result.signature, processes.runner
-        if new is not None and runner is not None and not await self._host.store_batching(new, runner):
+        if new is not None and runner is not None and not await self._host.queue.store_batching(new, runner):
             result = await run_task(processes, request, suspects)
         if turns is not None:
             turns.end_run()
@@ -120,7 +120,7 @@ class ModelSession:
     def _rehearse(self, request: Count | Run) -> None:
         lease = self._state.lease
         if self._state.is_plan and not (lease.is_dataset or lease.pipeline):  # their files do not last
-            self._host.processes.standby.rehearse(self._host.key, request)
+            self._host.starter.standby.rehearse(self._host.key, request)
 
 
 @asynccontextmanager
@@ -132,8 +132,8 @@ async def open_session(
     limit_s = max(state.context.task_limit_s, ONE_CALL_S if is_one_call else 0)
     limit_s += 0 if (signature := host.timed_signature) is None else signature.timeout_s
     with state.context.slots.lending(state.ticket):
-        runner = await host.acquire()
-    processes = Processes(host, runner, state.unpaused_s, CALLS_S if has_steps else limit_s)
+        runner = await host.queue.acquire()
+    processes = Processes(host.queue, runner, state.unpaused_s, CALLS_S if has_steps else limit_s)
     if state.phase == "computing" and state.computing_from_s is None:
         state.computing_from_s = state.clock()
     done = False
@@ -145,4 +145,4 @@ async def open_session(
         raise
     finally:
         if processes.runner is not None:
-            await host.release(processes.runner, done=done)
+            host.queue.release(processes.runner, done=done)

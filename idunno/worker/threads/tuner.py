@@ -60,9 +60,9 @@ class ThreadTuner:
     def choice(self, model: str, version: int) -> ThreadChoice | None:
         """None: it is no web app, or has no process here."""
         host = self._hosts.get((model, version))
-        if host is None or host.assignment.runtime != WEB or not host.processes.threads:
+        if host is None or host.assignment.runtime != WEB or not host.processes.serving:
             return None
-        threads = [0 if host.processes.threads_variable else one for one in host.processes.threads.values()]
+        threads = [0 if host.threads.variable else one for one in host.threads.of_each]
         return ThreadChoice(sorted(threads, reverse=True), self._why_fixed(host) or self._why_chosen(host))
 
     async def check_for_ever(self) -> None:
@@ -79,7 +79,7 @@ class ThreadTuner:
         hosts = [self._hosts[key] for key in self._loader.memory.resident if key in self._hosts]
         for host in [host for host in self._apps if host not in hosts or self._why_fixed(host)]:
             del self._apps[host]
-            host.processes.drop_choice()
+            host.threads.drop_choice()
         active = [host for host in hosts if host in self._apps or self._has_worked(host, seconds)]
         loads = await self._measure(active if any(map(self._is_adjustable, active)) else [], seconds)
         for host in filter(self._is_adjustable, loads):
@@ -87,7 +87,7 @@ class ThreadTuner:
             rivals = tuple(cores for cores in others if cores >= BUSY_CORES)
             if host not in self._apps and loads[host].is_parallel(has_rivals=bool(rivals)):
                 self._apps[host] = _App(ThreadPolicy(self._cores.slots))
-                self._apps[host].policy.start_from(host.processes.threads.values())
+                self._apps[host].policy.start_from(host.threads.of_each)
             if (app := self._apps.get(host)) is not None and _now_s() >= app.rests_until_s:
                 self._adjust(host, app, self._period(host, loads[host], rivals, seconds))
 
@@ -97,8 +97,8 @@ class ThreadTuner:
         loads = {}
         for host in hosts:
             times: dict[int, CpuTimes] = {}
-            for runner in list(host.processes.signatures):
-                times |= await runner.cpu_times()
+            for process in host.processes.serving:
+                times |= await process.runner.cpu_times()
             loads[host] = self._meters[host.key].end_period(times, seconds)
         return loads
 
@@ -107,19 +107,19 @@ class ThreadTuner:
         if self._has_tasks(host):
             tasks = self._loader.memory.models[host.key].tasks
             requests += math.inf if tasks > processes.count else tasks
-        if self._has_tasks(host) or processes.with_other_threads():
+        if self._has_tasks(host) or host.threads.outdated():
             rate = 0.0
-        return Period(seconds, load.cores, requests, rate, min(self._fitting(host), processes.limit), rivals)
+        return Period(seconds, load.cores, requests, rate, min(self._fitting(host), host.threads.limit), rivals)
 
     def _adjust(self, host: ModelHost, app: _App, period: Period) -> None:
         if host.restarts.is_pending or self._fitting(host) < 2:
             return
         if app.has_failed:  # the load that asked for that choice may be over
-            app.policy.start_from(host.processes.threads.values())
+            app.policy.start_from(host.threads.of_each)
             app.has_failed = False
         app.policy.observe(period, self._loader.memory.models[host.key].load_ms / 1000, _now_s())
-        host.processes.choose_threads(app.policy.choice.threads)
-        if any(not runner.has_long_work for runner in host.processes.with_other_threads()):
+        host.threads.choose(app.policy.choice.threads)
+        if any(not one.has_long_work for one in host.threads.outdated()):
             app.rests_until_s = math.inf
             self._background.begin(self._apply(host, app), f"threads of model {host.key[0]}")
 
@@ -130,13 +130,13 @@ class ThreadTuner:
             rest_s = PERIOD_S  # the current period has the restart in it
         except IdunnoError as error:
             log.warning("threads not changed", extra={"model": host.key[0], "error": without_lines(str(error))})
-            host.processes.drop_choice()  # or a restart after a crash would fail too
+            host.threads.drop_choice()  # or a restart after a crash would fail too
             app.has_failed = True
         finally:
             app.rests_until_s = _now_s() + rest_s
 
     def _has_tasks(self, host: ModelHost) -> bool:
-        return any(runner not in host.processes.idle for runner in host.processes.signatures)
+        return any(one.is_taken for one in host.processes.serving)
 
     def _has_worked(self, host: ModelHost, seconds: float) -> bool:
         model = self._loader.memory.models[host.key]
@@ -155,13 +155,13 @@ class ThreadTuner:
         return host.state == "ready" and host.assignment.runtime == WEB and not self._why_fixed(host)
 
     def _why_fixed(self, host: ModelHost) -> str:
-        if variable := host.processes.threads_variable:
+        if variable := host.threads.variable:
             return f"its own {variable} sets the threads"
         if self._cores.threads:
             return "as set in node.toml"
         if host.assignment.needs.gpu or (host.signature is not None and host.signature.is_engine):
             return "an engine, or an app on a GPU, is never restarted for speed"
-        if host.processes.is_single or host.restarts.stops_first:
+        if host.is_single or host.restarts.stops_first:
             return "an app with state is never restarted for speed"
         return ""
 
@@ -173,7 +173,7 @@ class ThreadTuner:
         if self._fitting(host) < 2:
             return "a change of threads needs memory for a second process"
         _, threads, why = app.policy.choice
-        return f"changing to {threads} for each, because {why}" if host.processes.with_other_threads() else why
+        return f"changing to {threads} for each, because {why}" if host.threads.outdated() else why
 
 
 def _now_s() -> float:

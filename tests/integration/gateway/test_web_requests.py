@@ -3,7 +3,6 @@
 import asyncio
 import os
 import signal
-from types import SimpleNamespace
 
 import pytest
 
@@ -20,10 +19,9 @@ from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.child import exchange, hold
 from idunno.worker.child.factory import ChildFactory
 from idunno.worker.core.cores import Cores
-from idunno.worker.hosting.model_processes import ModelProcesses
 from idunno.worker.hosting.warm_runners import WarmRunners
 from tests.integration.gateway.web_site import WAIT, send_row, served
-from tests.support.worker import until
+from tests.support.worker import load_and_end, lone_starter, until
 from tests.unit.gateway.fake_replicas import Request, has_replica, invite
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("forked_runners")]
@@ -217,11 +215,9 @@ async def test_only_rows_of_the_declared_route_are_sampled_tracked_and_shadowed(
 async def test_model_toml_limits_the_processes(tmp_path):
     async with served(tmp_path, toml="processes = 1"):
         runners = WarmRunners(ChildFactory(Sandboxes(str(tmp_path / "node"))), is_on=False)
-        processes = ModelProcesses(Assignment("m", 1, "web", []), runners, Cores(4, 1), lambda *_: None)
-        stored = SimpleNamespace(with_digest=lambda signature: signature)
-        runner = await processes.load(str(tmp_path / "v1"), None, stored, None, is_private=False)
-        await runner.close()
-        assert processes.maximum(0) == 1
+        host, starter = lone_starter(Assignment("m", 1, "web", []), runners, Cores(4, 1), tmp_path / "v1")
+        await load_and_end(host, starter)
+        assert host.threads.processes_max(0) == 1
 
 
 async def test_responses_that_are_read_in_groups_all_arrive_and_so_does_a_death(tmp_path, monkeypatch):

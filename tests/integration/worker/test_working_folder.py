@@ -16,10 +16,9 @@ from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.child.factory import ChildFactory
 from idunno.worker.core.cores import Cores
-from idunno.worker.hosting import model_processes
-from idunno.worker.hosting.model_processes import ModelProcesses
 from idunno.worker.hosting.warm_runners import WarmRunners
 from idunno.worker.storage import working_folder
+from tests.support.worker import load_and_end, lone_starter
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(confine.why_not()), reason=confine.why_not())]
 
@@ -42,8 +41,8 @@ for change in (lambda: open("weights", "a"), lambda: os.link(os.path.realpath("w
 
 @pytest.fixture
 def load(tmp_path, monkeypatch):
-    for module in (model_processes, working_folder):
-        monkeypatch.setattr(module, "COPIED_BYTES_MAX", 50_000)
+    monkeypatch.setattr("idunno.worker.hosting.starter.COPIED_BYTES_MAX", 50_000)
+    monkeypatch.setattr(working_folder, "COPIED_BYTES_MAX", 50_000)
     folder = tmp_path / "cache"
     (folder / "logs").mkdir(parents=True)
     for name, content in {"logs/app.log": b"old", "app.db": b"", "weights": LARGE}.items():
@@ -55,13 +54,10 @@ def load(tmp_path, monkeypatch):
         (folder / "model.py").write_text(f"{head}{code}\ndef predict(batch): return batch\n")
         runners = WarmRunners(ChildFactory(Sandboxes(str(tmp_path / "node"), limits)), is_on=False)
         assignment = Assignment("m", 1, "python", [], is_writable=is_writable)
-        processes = ModelProcesses(assignment, runners, Cores(1), lambda *_: None)
+        host, starter = lone_starter(assignment, runners, Cores(1), folder)
         files = [SimpleNamespace(path=path.name, size=path.stat().st_size) for path in folder.iterdir()]
-        processes.choose_layout(kind("python"), files)
-        stored = SimpleNamespace(with_digest=lambda signature: signature)
-        runner = await processes.load(str(folder), None, stored, None, is_private=False)
-        await runner.close()
-        return processes.signatures[runner]
+        starter.choose_layout(kind("python"), files)
+        return (await load_and_end(host, starter)).signature
 
     return load
 

@@ -21,6 +21,7 @@ from idunno.scheduler.core.dispatch.queues import JobHead
 from idunno.worker.core.model_memory import Key, ModelMemory
 from idunno.worker.core.task_stock import HELD_PER_SLOT, PREFETCH_TASKS
 from tests.unit.scheduler.ready import Readies
+from tests.unit.worker.core.support import end, serve, start
 
 WAY_MS = 0.5
 """From node to node."""
@@ -129,7 +130,7 @@ class Worker:
             key, is_loaded = self.loads[0]
             step = self.memory.shrink(key, now_ms) if is_loaded else self.memory.make_room(key, now_ms, PLENTY)
             for other in step.unload if step is not None else ():
-                self.memory.release_processes(other, self.memory.models[other].processes)
+                end(self.memory, other, self.memory.models[other].processes)
             if step is None or step.can_load:
                 self.loads.popleft()
                 self.memory.cancel_draining()
@@ -146,13 +147,14 @@ class Worker:
 
     def _load(self, key: Key) -> None:
         model = self.world.models[key[0]]
+        start(self.memory, key)
         self.loaded += 1
         load_ms = round(model.load_ms * self.world.noise())
         self.loading_ms += load_ms
 
         def loaded() -> None:
-            self.memory.record_memory(key, model.memory)
-            self.memory.on_loaded(key, int(self.world.now_ms), load_ms)
+            self.memory.record_need(key, model.memory)
+            serve(self.memory, key, int(self.world.now_ms), load_ms)
             self.loads.append((key, True))
             self.look()
 

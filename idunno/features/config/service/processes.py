@@ -21,9 +21,9 @@ from idunno.scheduler.core.common.messages import Assignment
 from idunno.scheduler.state.unconfined import runs_code
 from idunno.worker.caches import caches_of
 from idunno.worker.core.model_memory import Key
-from idunno.worker.core.process_spec import ProcessSettings
+from idunno.worker.core.process_spec import ProcessSettings, Revision
 from idunno.worker.hosting.host import ModelHost
-from idunno.worker.hosting.restarts import Revision, SettingsSource
+from idunno.worker.hosting.restarts import SettingsSource
 from idunno.worker.hosting.volume_access import VolumeAccess
 
 READ_S: Final = 30.0

@@ -16,6 +16,7 @@ from idunno.models.hosted.devices import CardHolder, Device, Gpu
 from idunno.models.hosted.needs import Resources
 from idunno.worker.core.model_memory import ModelMemory
 from tests.support.fake_cluster import node_context
+from tests.unit.worker.core.support import start
 
 GB = 10**9
 N1, OLD, DEAD, PLAIN = map(NodeId, ("n1", "old", "dead", "plain"))
@@ -44,7 +45,7 @@ def reports(asked: list[NodeId], reading: Reading) -> GpuReports:
     memory = ModelMemory(100 * GB, strict=False, gpus=[Gpu(DEVICES[N1][0])])
     for name in ("resnet", "unloaded"):
         memory.hold((name, 1), 1, on_gpu=True)
-    assert memory.make_room(("resnet", 1), 0, 100 * GB).can_load
+    start(memory, ("resnet", 1))
     meter = Mock(read=AsyncMock(return_value={"cuda:n1": reading}))
     return GpuReports(node_context(id=N1, machine=machine, peers=peers, server=Mock()), meter, memory)
 

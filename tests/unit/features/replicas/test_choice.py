@@ -13,6 +13,7 @@ from idunno.scheduler.core.placement.placement import Move, State, Version, Work
 from idunno.scheduler.state.on_call import ModelsOnCall
 from idunno.worker.core.model_memory import ModelMemory
 from tests.support.state_machine import N1, N2, SYSTEM, World, block, machine_from, snapshot_of
+from tests.unit.worker.core.support import serve, start
 
 
 def outcome(*, route="", command=0, processes=0, was_replicated=False, **counts):
@@ -120,8 +121,8 @@ def test_the_only_process_is_the_last_to_give_up_its_memory():
         memory.hold(key, 0)
         memory.models[key].need = 100
     for at_ms, key in enumerate((shop, kept)):
-        memory.reserve(key)
-        memory.on_loaded(key, at_ms, 1)
+        start(memory, key)
+        serve(memory, key, at_ms, 1)
     memory.keep(kept, 1)
     memory.models[shop].is_single = True
     assert not memory.idle_victims(new, 10**6, 10**9)

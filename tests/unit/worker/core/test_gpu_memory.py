@@ -7,6 +7,7 @@ import pytest
 from idunno.base.errors import ModelFailed
 from idunno.models.hosted.devices import MEMORY_BASE, Device, DeviceUse, Gpu
 from idunno.worker.core.model_memory import ModelMemory, Step
+from tests.unit.worker.core.support import end, serve, start
 
 PLENTY, LATER_MS = 1 << 50, 100_000
 ON_CPU, A, B, C = ((name, 1) for name in ("cpu", "a", "b", "c"))
@@ -20,7 +21,8 @@ def loaded(keys, *sizes):
         memory.hold(key, 0, on_gpu=key != ON_CPU)
     for now_ms, key in enumerate([ON_CPU, *keys]):
         assert memory.make_room(key, now_ms, PLENTY).can_load
-        memory.on_loaded(key, now_ms, 1)
+        start(memory, key)
+        serve(memory, key, now_ms, 1)
     return memory
 
 
@@ -34,13 +36,14 @@ def test_a_full_gpu_evicts_only_its_own_models():
     memory = loaded([A, B], 2)
     assert not memory.fits(C, PLENTY)
     assert memory.make_room(C, LATER_MS, PLENTY).unload == memory.idle_victims(C, LATER_MS, PLENTY) == (A,)
-    memory.release_processes(A, 1)
+    end(memory, A, 1)
     assert memory.make_room(C, LATER_MS, PLENTY).can_load
 
 
 def test_a_model_waits_for_one_that_is_loading_on_its_gpu():
     memory = loaded([], 1)
-    assert [memory.make_room(key, 0, PLENTY) for key in (A, B)] == [Step(can_load=True), Step()]
+    start(memory, A)
+    assert memory.make_room(B, 0, PLENTY) == Step()
 
 
 def test_a_measurement_only_raises_the_estimate():

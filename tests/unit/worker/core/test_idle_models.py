@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from idunno.worker.core.idle_models import IDLE_MIN_MS, PLAIN, SPARES_MAX, IdleModels, Spare, is_quick
 from idunno.worker.core.model_memory import ModelMemory
+from tests.unit.worker.core.support import serve, start
 
 
 def loaded(spares: dict[str, Spare | None], budget: int = 0) -> tuple[ModelMemory, IdleModels]:
@@ -11,8 +12,8 @@ def loaded(spares: dict[str, Spare | None], budget: int = 0) -> tuple[ModelMemor
     idle = IdleModels(memory, budget, frozenset)
     for at, (name, spare) in enumerate(spares.items()):
         memory.hold((name, 1), 0)
-        memory.reserve((name, 1))
-        memory.on_loaded((name, 1), at, 10)
+        start(memory, (name, 1))
+        serve(memory, (name, 1), at, 10)
         idle.set_spare((name, 1), spare)
     return memory, idle
 

@@ -7,6 +7,7 @@ import pytest
 from idunno.base.errors import ModelFailed, NotReady
 from idunno.scheduler.core.placement.load_costs import MEMORY_BASE, residency_ms
 from idunno.worker.core.model_memory import CALLER_MS, Key, ModelMemory, Step
+from tests.unit.worker.core.support import end, serve, start
 
 GB = 10**9
 PLENTY = 1 << 60
@@ -26,7 +27,8 @@ def memory(limit: int, **needs: int) -> ModelMemory:
 
 def load(made: ModelMemory, name: str, now_ms: int, load_ms: int = 100) -> None:
     assert made.make_room(key(name), now_ms, PLENTY) == Step(can_load=True)
-    made.on_loaded(key(name), now_ms, load_ms)
+    start(made, key(name))
+    serve(made, key(name), now_ms, load_ms)
 
 
 def test_the_longest_unused_model_goes_first_and_only_as_many_as_have_to() -> None:
@@ -36,7 +38,7 @@ def test_the_longest_unused_model_goes_first_and_only_as_many_as_have_to() -> No
     assert made.begin(key("a"), 10)
     made.end(key("a"), 20)
     assert made.make_room(key("e"), 30, PLENTY) == Step(unload=(key("b"),))
-    made.release_processes(key("b"), 1)
+    end(made, key("b"), 1)
     assert made.make_room(key("e"), 30, PLENTY) == Step(can_load=True)
 
 
@@ -49,15 +51,15 @@ def test_a_request_that_has_waited_a_second_cuts_the_stay_of_busy_models_short()
     made.on_request_waiting(key("c"), 100)
     assert made.make_room(key("b"), 100, PLENTY) == Step(again_ms=1_100)
     made.end(key("a"), 1_100)
-    made.release_processes(key("a"), 1)
+    end(made, key("a"), 1)
     load(made, "b", 1_600, load_ms=500)
     assert made.make_room(key("c"), 1_600, PLENTY) == Step(again_ms=2_100)  # b answers its requests first
 
 
 def test_a_stepwise_model_stays_while_its_requests_are_polled() -> None:
     made = memory(GB, a=GB, b=GB)
-    made.reserve(key("a"))
-    made.on_loaded(key("a"), 0, 100, is_stepwise=True)
+    start(made, key("a"))
+    serve(made, key("a"), 0, 100, is_stepwise=True)
     made.on_request_waiting(key("b"), 100)
     made.on_request_served(key("a"), 60_000)
     assert made.make_room(key("b"), 60_020, PLENTY) == Step(again_ms=61_000)
@@ -103,10 +105,10 @@ def test_spare_processes_go_before_any_model_does() -> None:
     load(made, "a", 0)
     for _ in range(2):
         assert made.fits(key("a"), PLENTY)
-        made.reserve(key("a"))
+        start(made, key("a"))
     assert made.begin(key("a"), 1)
     assert made.make_room(key("b"), 2, PLENTY) == Step(spare=(key("a"),))
-    made.release_processes(key("a"), 1)
+    end(made, key("a"), 1)
     assert made.make_room(key("b"), 3, PLENTY) == Step(can_load=True)
 
 
@@ -122,9 +124,9 @@ def test_without_a_limit_of_the_user_a_model_is_always_tried_alone() -> None:
     made.hold(key("large"), 6 * GB)
     load(made, "small", 0)
     assert made.make_room(key("large"), 1, PLENTY) == Step(unload=(key("small"),))
-    made.release_processes(key("small"), 1)
+    end(made, key("small"), 1)
     assert made.make_room(key("large"), 1, PLENTY) == Step(can_load=True)
-    made.record_memory(key("large"), 9 * GB)
+    made.record_need(key("large"), 9 * GB)
     made.check_limit(key("large"))
 
 
@@ -132,7 +134,7 @@ def test_a_guess_too_high_refuses_nothing_even_by_the_limit_of_the_user() -> Non
     made = ModelMemory(GB, strict=True)
     made.hold(key("a"), 2 * GB)
     assert made.make_room(key("a"), 0, PLENTY) == Step(can_load=True)
-    made.record_memory(key("a"), GB // 2)
+    made.record_need(key("a"), GB // 2)
     made.check_limit(key("a"))
 
 
@@ -144,7 +146,7 @@ def test_free_memory_of_the_machine_counts_too_since_other_nodes_may_use_it() ->
 
 def test_a_model_that_is_being_loaded_is_waited_for_and_its_memory_is_not_counted_as_free() -> None:
     made = memory(100 * GB, a=2 * GB, b=2 * GB)
-    assert made.make_room(key("a"), 0, 3 * GB).can_load
+    start(made, key("a"))
     assert made.make_room(key("b"), 0, 3 * GB) == Step()
 
 
@@ -152,11 +154,11 @@ def test_needs_rise_in_steps_never_fall_and_are_known_when_the_model_comes_again
     made = ModelMemory(GB, strict=False)
     made.hold(key("a"), 0)
     assert made.models[key("a")].need == MEMORY_BASE
-    made.record_memory(key("a"), 30_000_000)
+    made.record_need(key("a"), 30_000_000)
     first = made.models[key("a")].need
     assert 30_000_000 <= first <= 33_000_000
     for size in (20_000_000, 30_100_000):
-        made.record_memory(key("a"), size)
+        made.record_need(key("a"), size)
         assert made.models[key("a")].need == first
     made.drop(key("a"))
     made.hold(key("a"), 10**9)
@@ -180,8 +182,8 @@ def test_people_count_as_tasks() -> None:
 
 def test_a_model_that_was_asked_once_does_not_keep_others_waiting_for_its_whole_stay() -> None:
     made = memory(GB, a=GB, b=GB)
-    made.reserve(key("a"))
-    made.on_loaded(key("a"), 0, load_ms=1_000)
+    start(made, key("a"))
+    serve(made, key("a"), 0, load_ms=1_000)
     for asked_ms, again_ms in ((100, 1_100), (1_000, 2_000), (9_500, 10_000)):
         made.on_request_served(key("a"), asked_ms)
         assert made.make_room(key("b"), asked_ms + 100, PLENTY) == Step(again_ms=again_ms)
@@ -192,7 +194,7 @@ def test_only_recent_versions_keep_their_measured_need(monkeypatch: pytest.Monke
     made, keys = memory(PLENTY), [("a", version) for version in (1, 2, 3)]
     for one in keys:
         made.hold(one, 0)
-        made.record_memory(one, GB)
+        made.record_need(one, GB)
         made.drop(one)
     for one in keys:
         made.hold(one, 0)
@@ -202,7 +204,7 @@ def test_only_recent_versions_keep_their_measured_need(monkeypatch: pytest.Monke
 def test_a_target_neither_evicts_nor_waits_for_its_callers() -> None:
     made = memory(2 * GB, page1=GB, page2=GB, api=GB)
     load(made, "page1", 0)
-    assert made.make_room(key("page2"), 0, PLENTY).can_load  # and it calls while it starts
+    start(made, key("page2"))  # and it calls while it starts
     load(made, "api", 20_000)
 
 

@@ -11,6 +11,7 @@ from idunno.worker.core.cores import Cores, cores_of
 from idunno.worker.core.model_memory import ModelMemory
 from idunno.worker.hosting import keeper
 from tests.support.worker import held_tasks, until
+from tests.unit.worker.core.support import end, serve, start
 from tests.unit.worker.hosting.support import full_world, states
 from tests.unit.worker.support import Processes
 
@@ -72,13 +73,14 @@ def test_a_kept_model_gives_way_to_a_task_by_one_process_and_does_not_push_it_ou
     for key in (kept, other):
         memory.hold(key, 0)
     for _ in range(3):
-        memory.reserve(kept)
-    memory.on_loaded(kept, 0, 100)
+        start(memory, kept)
+    serve(memory, kept, 0, 100)
     memory.keep(kept, 3)
     assert memory.make_room(other, 5_000, 1 << 40).spare == (kept,)
-    memory.release_processes(kept, 1)
+    end(memory, kept, 1)
     assert memory.make_room(other, 5_000, 1 << 40).can_load
-    memory.on_loaded(other, 5_100, 100)
+    start(memory, other)
+    serve(memory, other, 5_100, 100)
     assert memory.begin(other, 5_100)
     assert memory.idle_victims(kept, 60_000, 1 << 40) == ()
     memory.end(other, 60_000)

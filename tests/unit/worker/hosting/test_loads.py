@@ -10,7 +10,7 @@ import pytest
 
 from idunno.base.errors import ModelFailed, NotReady
 from idunno.scheduler.core.common.messages import Lease, LoadedModel
-from idunno.worker.hosting import host, loads
+from idunno.worker.hosting import host, loads, process_queue
 from tests.support.worker import assigned_models, held_tasks, until
 from tests.unit.worker.hosting.support import NEED, full_world, states
 from tests.unit.worker.support import FakeRunner, Processes, World
@@ -178,7 +178,7 @@ async def test_a_sleeping_model_is_woken_for_a_request(tmp_path: Path) -> None:
 async def test_a_model_that_grows_while_it_works_makes_the_worker_unload_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(host, "MEASURE_MS", 0)
+    monkeypatch.setattr(process_queue, "MEASURE_MS", 0)
     processes = Processes()
     async with full_world(tmp_path, processes, "ab", room_for=2) as w:
         for task, name in enumerate("ab"):

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from idunno.base.errors import ModelFailed
 from idunno.models.signature import Signature, TensorSpec
 from idunno.scheduler.core.dispatch.queues import PLAN
-from idunno.worker.hosting import standby
 from idunno.worker.hosting.model_code import ModelCode
+from idunno.worker.processes import standby
 from tests.support.worker import until
 from tests.unit.worker.hosting.support import NEED
 from tests.unit.worker.support import Processes, World, world

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from idunno.base.errors import ModelFailed
 from idunno.models.signature import Signature
 from idunno.scheduler.core.common.messages import Demand
+from idunno.worker.processes.reasons import ONE_PROCESS
 from idunno.worker.threads import policy, tuner
 from tests.support.worker import assigned_models, until
 from tests.unit.worker.hosting.support import NEED
@@ -40,7 +41,7 @@ class App:
 
     async def _check_under_load(self, seconds):
         self.periods += 1
-        for runner in self.host.processes.signatures:
+        for runner in self.host.processes.runners:
             runner.last_request_s = self.world.agent.loader.now_ms() / 1000
         self._tuner.count([Demand("app", 1, calls_us=10**6, waited_us=(self.clients - 1) * 10**6)])
         await self._check(seconds)
@@ -120,11 +121,11 @@ async def test_an_app_that_gets_state_has_all_cores_at_its_next_start(tmp_path, 
         await until(lambda: app.threads == [1] * 4 and not app.host.restarts.is_replacing)
         app.host.update(replace(app.host.assignment, has_one_process=True))
         if tuner_interrupts:  # it then takes a process that is about to end for the main one
-            first = next(iter(app.host.processes.threads))
-            app.host.processes.idle.remove(first)
-            app.host.processes.drop_choice()
-            await app.host.end_process(first)
-        while await app.host.end_idle_process():
+            first = app.host.processes.serving[0]
+            first.is_taken = True
+            app.host.threads.drop_choice()
+            await app.host.processes.end([first], ONE_PROCESS)
+        while await app.host.shed_process(ONE_PROCESS):
             pass
         await app.host.restart()
         assert app.threads == [4]
@@ -144,11 +145,11 @@ async def test_new_processes_that_load_together_fit_the_machines_free_memory(tmp
 async def test_an_app_keeps_its_processes_when_its_own_variable_comes_and_goes(tmp_path, monkeypatch):
     async with busy_app(tmp_path) as app:
         await until(lambda: app.threads == [1] * 4 and not app.host.restarts.is_replacing)
-        app.host.processes.threads_variable = "OMP_NUM_THREADS"
+        app.host.threads.variable = "OMP_NUM_THREADS"
         await app.pass_periods()
-        assert app.host.processes.maximum(app.world.agent.loader.now_ms()) == 4
+        assert app.host.processes_max == 4
         monkeypatch.setattr(policy, "FEWER_AFTER_S", 60)
-        app.host.processes.threads_variable = ""
+        app.host.threads.variable = ""
         await app.pass_periods()
         assert app.processes.threads == [4, 1, 1, 1, 1]
 

@@ -1,0 +1,1 @@
+"""The records of a worker's processes, and why they stop."""

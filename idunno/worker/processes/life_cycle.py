@@ -1,0 +1,223 @@
+"""The life of a model's process, from the reservation of its memory to its exit.
+
+Rule 1: A process has one record. Every count of processes, and of their memory, is derived from
+        the records, which are removed only at the exit.
+Rule 2: Every stop is a call of `retire` with a reason. It waits for nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import logging
+from collections.abc import Callable, Iterable
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, Final, Protocol
+
+from idunno.base.tasks import Tasks
+from idunno.models.signature import Signature
+from idunno.worker.core.held_model import ProcessState
+from idunno.worker.core.model_memory import Key
+from idunno.worker.core.process_spec import Revision
+from idunno.worker.processes import reasons
+from idunno.worker.processes.reasons import Reason
+
+if TYPE_CHECKING:
+    from idunno.worker.hosting.runner import Runner
+
+log = logging.getLogger("idunno.worker")
+
+TRANSITIONS: Final[dict[ProcessState, tuple[ProcessState, ...]]] = {
+    "standby": ("starting", "stopping"),
+    "starting": ("serving", "stopping"),
+    "serving": ("stopping",),
+    "stopping": (),
+}
+
+
+@dataclass(eq=False, slots=True)
+class Process:
+    """The record of one process."""
+
+    state: ProcessState = "starting"
+    child: Runner | None = None  # None until it is spawned
+    threads: int = 0  # with which it was loaded
+    is_main: bool = False  # it may use all cores
+    revision: Revision | None = None  # its settings, once it has loaded
+    signature: Signature | None = None  # the one that it uses
+    slot: int | None = None  # its replica on reserved GPUs
+    claims: ExitStack = field(default_factory=ExitStack)  # its ports and cards, until it exits
+    is_taken: bool = False  # by a task, or by whatever else calls it
+    is_withdrawn: bool = False  # no further task may take it
+    given_back: int = 0  # higher than that of each process that has been idle for longer
+    has_served: bool = False
+    reason: Reason | None = None  # why it stops
+    is_gone: asyncio.Event = field(default_factory=asyncio.Event)
+
+    @property
+    def runner(self) -> Runner:
+        assert self.child is not None, "the process is not spawned yet"
+        return self.child
+
+    @property
+    def is_alive(self) -> bool:
+        return self.child is not None and self.child.alive
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether it serves, and no task has it."""
+        return self.state == "serving" and not self.is_taken
+
+    @property
+    def has_long_work(self) -> bool:
+        return self.child is not None and self.child.has_long_work
+
+
+class Owner(Protocol):
+    """What a table tells the host of its version."""
+
+    def on_records_changed(self) -> None: ...
+
+    def on_stopping(self, process: Process, reason: Reason) -> None: ...
+
+    def on_exit(self, process: Process, reason: Reason) -> None:
+        """Its record is removed by now."""
+        ...
+
+
+class ProcessTable:
+    """The records of one version's processes on this worker. `on_requests` is called at the exit of
+    a process that has had online requests."""
+
+    def __init__(self, key: Key, owner: Owner, on_requests: Callable[[], None]) -> None:
+        self.key, self._owner, self._on_requests = key, owner, on_requests
+        self.records: list[Process] = []
+        self._serial = itertools.count(1)
+        self._stops = Tasks()  # never cancelled, which would leave a process behind
+
+    # -- what is derived from the records ----------------------------------------------------------
+
+    @property
+    def active(self) -> list[Process]:
+        """Those that serve, or are about to."""
+        return [one for one in self.records if one.state in ("starting", "serving")]
+
+    @property
+    def count(self) -> int:
+        return len(self.active)
+
+    @property
+    def serving(self) -> list[Process]:
+        return [one for one in self.records if one.state == "serving"]
+
+    @property
+    def idle(self) -> list[Process]:
+        return [one for one in self.records if one.is_idle]
+
+    @property
+    def runners(self) -> list[Runner]:
+        return [one.child for one in self.records if one.child is not None]
+
+    def find(self, runner: Runner) -> Process | None:
+        """None: it has exited."""
+        return next((one for one in self.records if one.child is runner), None)
+
+    def last_request_ms(self) -> int:
+        """When one of them last received an online request; 0: never."""
+        return int(max((runner.last_request_s for runner in self.runners), default=0.0) * 1000)
+
+    # -- from the start to the exit ----------------------------------------------------------------
+
+    def add(self, process: Process) -> Process:
+        """From now on its memory counts. The caller must `serve` or `retire` it."""
+        self.records.append(process)
+        self._owner.on_records_changed()
+        return process
+
+    def attach(self, process: Process, runner: Runner) -> None:
+        """It is spawned. A repeated load attaches another runner, after closing the last."""
+        assert process.state != "stopping", "only whoever spawns a process may retire it meanwhile"
+        process.child, runner.on_exit = runner, partial(self._on_child_exit, process)
+
+    def promote(self, standby: Process, reservation: Process) -> None:
+        """The standby takes the place of a process that is not spawned yet."""
+        self._step(standby, "starting")
+        self.retire(reservation, reasons.NOT_STARTED)
+
+    def serve(self, process: Process) -> None:
+        """It has loaded, and takes tasks from now on."""
+        self._step(process, "serving")
+        process.has_served, process.given_back = True, next(self._serial)
+        self._retire_if_dead(process)
+
+    def give_back(self, process: Process) -> None:
+        """Whoever had taken it is done."""
+        process.is_taken, process.given_back = False, next(self._serial)
+        self._retire_if_dead(process)
+        self._owner.on_records_changed()
+
+    def retire(self, process: Process, reason: Reason) -> None:
+        """Begin its stop. A task that still has it gets NotReady."""
+        if process.state == "stopping":
+            return
+        process.reason = reason
+        self._step(process, "stopping")
+        self._log(process, reason)
+        self._owner.on_stopping(process, reason)
+        if process.child is None:
+            self._remove(process)
+        else:
+            self._stops.begin(self._stop(process), f"stop of a process of {self.key[0]}")
+
+    async def end(self, processes: Iterable[Process], reason: Reason) -> None:
+        """As `retire`, but returns when they are gone. Cancelling it does not shorten the stops."""
+        processes = list(processes)
+        for process in processes:
+            self.retire(process, reason)
+        for process in processes:
+            await process.is_gone.wait()
+
+    async def stops_ended(self) -> None:
+        await self._stops.ended()
+
+    async def _stop(self, process: Process) -> None:
+        try:
+            await process.runner.close()
+        finally:
+            self._remove(process)
+
+    def _on_child_exit(self, process: Process, had_requests: bool) -> None:
+        """A process may die of an online request, which no task would notice."""
+        if process.revision is not None:  # else its load may be repeated
+            process.claims.close()
+        if had_requests:
+            self._on_requests()
+        self._retire_if_dead(process)
+
+    def _retire_if_dead(self, process: Process) -> None:
+        if process.is_idle and not process.is_alive:
+            self.retire(process, reasons.crash(process.runner.exit_reason))
+
+    def _remove(self, process: Process) -> None:
+        assert process.reason is not None
+        process.claims.close()
+        self.records.remove(process)
+        process.is_gone.set()
+        self._owner.on_records_changed()
+        self._owner.on_exit(process, process.reason)
+
+    def _step(self, process: Process, state: ProcessState) -> None:
+        if state not in TRANSITIONS[process.state]:
+            raise AssertionError(f"a process of {self.key[0]} is {process.state}, and cannot be {state}")
+        process.state = state
+        self._owner.on_records_changed()
+
+    def _log(self, process: Process, reason: Reason) -> None:
+        if process.child is None:
+            return
+        model, version = self.key
+        log.info("model process stops", extra={"model": model, "version": version, "cause": reason.cause})
+        if process.has_served and process.is_alive:
+            process.child.note(f"idunno stops this process: {reason.text}")

@@ -1,0 +1,56 @@
+"""Why a worker stops a process. The kind of a reason decides what the stop may cut off."""
+
+from __future__ import annotations
+
+from typing import Final, Literal, NamedTuple
+
+
+class Reason(NamedTuple):
+    """The reason for one stop. An `ordered` or `needed` stop ends open work after the drain. An
+    `economy` waits for it."""
+
+    kind: Literal["ordered", "needed", "economy"]
+    cause: str  # as in ProcessEnd
+    text: str
+
+    @property
+    def is_economy(self) -> bool:
+        return self.kind == "economy"
+
+
+UNASSIGNED: Final = Reason("ordered", "unassigned", "its version was replaced, stopped, removed or moved")
+NODE_STOP: Final = Reason("ordered", "node-stop", "its node was stopped")
+SETTINGS: Final = Reason("ordered", "settings", "its settings have changed")
+RESTART: Final = Reason("ordered", "restart", "a user has restarted it")
+ONE_PROCESS: Final = Reason("ordered", "settings", "its settings now allow only one process")
+VOLUME: Final = Reason("ordered", "volume", "its volume was needed for another version, a move or a restore")
+CARDS: Final = Reason("ordered", "gpus", "its GPUs are no longer reserved for it")
+CHECK_DONE: Final = Reason("ordered", "check", "it was started only to check the version")
+
+NOT_STARTED: Final = Reason("needed", "cancelled", "its start was cancelled")
+LOAD_FAILED: Final = Reason("needed", "load", "its load has failed")
+VERSION_FAILED: Final = Reason("needed", "load", "its version could not be set up")
+TASK: Final = Reason("needed", "task", "a task has crashed it, timed out, or could not be cancelled")
+STANDBY: Final = Reason("needed", "standby", "it was a standby, and was not used")
+
+SCALE_DOWN: Final = Reason("economy", "scale-down", "fewer processes were needed")
+IDLE: Final = Reason("economy", "idle", "it was idle, and loads quickly")
+
+CRASH_CAUSE: Final = "crash"
+MEMORY_CAUSE: Final = "memory"
+
+
+def crash(how: str) -> Reason:
+    return Reason("needed", CRASH_CAUSE, f"it has died: {how}")
+
+
+def sick(symptom: str) -> Reason:
+    return Reason("needed", "health", symptom)
+
+
+def memory_for(model: str, version: int) -> Reason:
+    return Reason("needed", MEMORY_CAUSE, f"{model} version {version} needed its memory")
+
+
+def threads(count: int) -> Reason:
+    return Reason("economy", "threads", f"the threads of each process were set to {count}")
