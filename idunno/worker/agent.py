@@ -40,7 +40,6 @@ from idunno.ipc.start_slots import WaitForIdle, no_wait
 from idunno.models.hosted.devices import Gpu
 from idunno.models.hosted.needs import UNREPORTED, Resources
 from idunno.models.hosted.web import WEB
-from idunno.scheduler.api.processes import ProcessEnd
 from idunno.scheduler.core.common.messages import (
     DEMAND,
     MODEL_FILES,
@@ -78,6 +77,7 @@ from idunno.worker.hosting.restarts import SettingsSource
 from idunno.worker.hosting.runner import RunnerFactory
 from idunno.worker.hosting.unloader import Unloader
 from idunno.worker.hosting.warm_runners import WarmRunners
+from idunno.worker.processes.sleep import SleepWatch
 from idunno.worker.storage.cache import BYTES_MAX, Cache
 from idunno.worker.storage.quick_loads import QuickLoads
 from idunno.worker.storage.scratch import Scratch
@@ -187,6 +187,7 @@ class Agent:
         idle = IdleModels(memory, self._config.idle_models, on_call)
         self.loader = ModelLoader(memory, available_memory, idle, self._quick_loads)
         self.model_usage = self.loader.usage
+        self.process_ends, self.lost_states = self.loader.ends.of, self.loader.ends.lost_states
         self.context = TaskContext(
             me=me,
             boot=boot,
@@ -207,7 +208,9 @@ class Agent:
             back_off=self._back_off,
         )
         self._hosts: dict[tuple[str, int], ModelHost] = {}
-        self._keeper = Keeper(self._hosts, self.loader)
+        self.background = Tasks()  # they use the hosts, so they end first
+        self._sleep = SleepWatch(self._hosts, self.loader, may_end, self.background)
+        self._keeper = Keeper(self._hosts, self.loader, self._sleep)
         self._unloader = Unloader(self._hosts, self.loader, self._warm_runners, may_end)
         self._demand = DemandSender(lambda demands: self._call(DEMAND, Demands(me, demands), timeout_s=DEMAND_S))
         self._file_lists = asyncio.Semaphore(FILE_LISTS_MAX)
@@ -221,10 +224,10 @@ class Agent:
         self._term, self._assignments_mark = Term(0), 0
         self._leader_changed, self._leader_since_s = asyncio.Event(), -math.inf
         self._poll_again = asyncio.Event()
+        self.loader.on_sleeper_changed = self._poll_again.set
         self._resume_timer: asyncio.TimerHandle | None = None  # set while rule 4 holds
         self._stopping = False
         self.takes_apps = True  # a stopping node must not take over those of others that stop
-        self.background = Tasks()  # they use the hosts, so they end first
         self._cores = Cores(self._config.slots, self._config.threads)
         self.thread_tuner = ThreadTuner(self._hosts, self.loader, self._cores, self.background)
 
@@ -303,12 +306,6 @@ class Agent:
         host = self._hosts.get((model, version))
         return "" if host is None else host.setup.progress
 
-    def process_ends(self, model: str) -> list[ProcessEnd]:
-        return []
-
-    def lost_states(self) -> list[tuple[str, ProcessEnd]]:
-        return []
-
     def report_demand(self, demands: list[Demand]) -> None:
         """Forward the request counts of this node's gateway to the scheduler."""
 
@@ -367,8 +364,9 @@ class Agent:
         self.context.slots.shares.on_poll()
         ready = [host.key for host in self._hosts.values() if host.is_serving]
         held = [work.held_with_times for work in self._running.values()]
+        size_of = self.loader.memory.size_of_next
         loaded = [
-            LoadedModel(*key, one.need, one.load_ms, host.cost.query_us, not one.is_loaded, one.processes)
+            LoadedModel(*key, size_of(key), one.load_ms, host.cost.query_us, not one.is_loaded, one.processes)
             for key, one in self.loader.memory.take_report()
             if (host := self._hosts.get(key)) is not None
         ]
@@ -392,6 +390,7 @@ class Agent:
             has_spare=self._accepts_tasks and self._offer.has_spare(),
             full_models=self._offer.full_models,
             replicas=[one for host in self._hosts.values() if isinstance(host, GpuHost) for one in host.reports()],
+            sleepers=self._sleep.reports(),
         )
         call = asyncio.create_task(self._call(POLL, request, timeout_s=POLL_S + POLL_MARGIN_S))
         news = asyncio.create_task(self._poll_again.wait())

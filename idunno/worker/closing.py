@@ -23,7 +23,7 @@ async def close_host(host: ModelHost, tasks: Sequence[asyncio.Task[None]] = ()) 
     """Its `tasks` are cancelled only after its processes have ended, so that none is killed."""
 
     async def end_work() -> None:
-        await host.processes.end(host.processes.serving, NODE_STOP)
+        await host.processes.end(host.processes.loaded, NODE_STOP)
         await cancel_tasks(tasks)
 
     await host.close(NODE_STOP, end_work())

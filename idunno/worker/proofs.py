@@ -110,6 +110,7 @@ class Proofs:
         for model in list(self._loader.restarts):
             if self._machine.registry.find(model) is None:
                 del self._loader.restarts[model]
+        self._loader.ends.keep_only(lambda model: self._machine.registry.find(model) is not None)
 
     def _due_retries(self) -> list[Key]:
         now_ms = self._loader.now_ms()
@@ -162,6 +163,8 @@ class Proofs:
     def _must_load(self, record: ModelRecord) -> bool:
         """Whether it needs a process for its call, even if it is known to load."""
         key = record.model, record.version
+        if record.configured.sleep_after:
+            return key in self._calls.failures
         has_sources = runs_code(record.runtime) and any(file.path.endswith(".py") for file in record.files)
         if has_sources and len(self._with_own_load) < EXTRA_LOADS_MAX:
             self._with_own_load.add(key)

@@ -252,7 +252,7 @@ class Machine:
         """As the agent does when it needs the memory."""
         if self.started and self.node is not None and self.loop is not None:
             for host in self.node.agent._hosts.values():
-                self.loop.create_task(host.unload(IDLE))
+                self.loop.call_soon(host.unload, IDLE)
 
     # -- inside ------------------------------------------------------------------------------------
 

@@ -12,31 +12,47 @@ from idunno.models.hosted.devices import Gpu
 ONLINE_MS: Final = 1_000
 """A model that served an online request this recently counts as having tasks."""
 
-ProcessState: TypeAlias = Literal["standby", "starting", "serving", "stopping"]
+Key: TypeAlias = tuple[str, int]  # model, version
+ProcessState: TypeAlias = Literal["standby", "waiting", "starting", "serving", "stopping"]
 
 
 class ProcessRecord(Protocol):
     """What the accounts read of a process. processes/life_cycle.py has the whole record."""
 
+    state: ProcessState
+    expected_bytes: int
+    measured_bytes: int
+
     @property
-    def state(self) -> ProcessState: ...
+    def is_idle(self) -> bool: ...
+
+    @property
+    def has_long_work(self) -> bool: ...
+
+    @property
+    def is_leaving(self) -> bool: ...
 
 
 class Model(msgspec.Struct):
     """A version that the worker holds. Times are in ms of one steady clock."""
 
-    need: int  # bytes of one process
+    need: int  # bytes of one process after a load or a task
     records: Sequence[ProcessRecord]  # the live list of its host
     is_measured: bool = False
+    last_bytes: int = 0  # what its last process had grown to
     gpu_need: int = 0  # bytes on its device; 0: it runs on the CPU
     gpu: Gpu | None = None  # on which they were reserved last
     load_unreported: bool = False  # it was loaded since the last report
     draining: bool = False  # it is unloaded as soon as its running tasks are done
+    is_dozing: bool = False  # whether it sleeps is being decided
     tasks: int = 0  # tasks that use it now
     waiting: int = 0  # tasks and requests that wait for it to load
     task_ms: int = -ONLINE_MS  # when a task last needed it
     kept: int = 0  # processes that the scheduler wants
     is_single: bool = False  # its process is the only one in the cluster
+    may_sleep: bool = False
+    replaces: Key | None = None  # the version that ends when this one serves
+    displaced: list[Key] = []  # that one, and the apps with state, if they were ended for this load
     is_pinned: bool = False  # it runs on reserved GPUs
     is_stepwise: bool = False  # its open requests are polled, which keeps `online_ms` recent
     was_kept: bool = False  # the scheduler has stopped keeping it
@@ -54,7 +70,7 @@ class Model(msgspec.Struct):
     @property
     def processes(self) -> int:
         """Those that serve, or are about to."""
-        return self.count("starting", "serving")
+        return self.count("waiting", "starting", "serving")
 
     @property
     def is_loaded(self) -> bool:
@@ -66,9 +82,40 @@ class Model(msgspec.Struct):
         return self.processes > 0 and (self.waiting > 0 or not self.is_loaded)
 
     @property
-    def reserved(self) -> int:
-        """The bytes of its processes, until they exit. A standby has none reserved."""
-        return self.need * self.count("starting", "serving", "stopping")
+    def lingering(self) -> int:
+        """The processes that an economy has stopped, and that still finish long work."""
+        return sum(one.state == "stopping" and not one.is_leaving for one in self.records)
+
+    @property
+    def has_long_work(self) -> bool:
+        return any(one.has_long_work for one in self.records if not one.is_leaving)
+
+    @property
+    def staying(self) -> list[ProcessRecord]:
+        """The processes that have memory once the stops under way are over. A standby has none
+        reserved."""
+        return [one for one in self.records if one.state != "standby" and not one.is_leaving]
+
+    @property
+    def staying_bytes(self) -> int:
+        return sum(map(self.bytes_of, self.staying))
+
+    @property
+    def present_bytes(self) -> int:
+        """The memory of the processes that have started, and have not exited."""
+        return sum(self.bytes_of(one) for one in self.records if one.state not in ("standby", "waiting"))
+
+    def bytes_of(self, process: ProcessRecord) -> int:
+        return max(self.need, process.expected_bytes, process.measured_bytes)
+
+    def unfilled_bytes(self, process: ProcessRecord) -> int:
+        """What a process is still expected to take of the machine's free memory."""
+        size = process.expected_bytes if process.state == "serving" else self.bytes_of(process)
+        return max(0, size - process.measured_bytes)
+
+    def is_busy(self, now_ms: int) -> bool:
+        is_wanted = self.tasks > 0 or self.kept > 0 or self.is_single
+        return is_wanted or now_ms - self.online_ms < ONLINE_MS or self.has_long_work
 
     def has_open_calls(self, now_ms: int) -> bool:
         return self.is_stepwise and now_ms < self.online_ms + ONLINE_MS

@@ -1,59 +1,51 @@
-# Tracks which models a worker has loaded, and chooses which to evict when memory is short.
+# Accounts for the memory of a worker's models, and finds out how much must be freed. eviction.py
+# chooses the processes that give it.
 #
-# Rule 1: A model needs the memory of its processes. Until that is measured, it is estimated from
-#         the size of its files. A loaded model's need never falls, so that decisions are stable.
-# Rule 2: Models without tasks here are evicted first, least recently used first. A model with tasks
-#         stays for ten times its load time. Then it drains: new tasks wait, and it is unloaded when
-#         the running ones are done.
+# Rule 1: A process counts as what it is measured to hold, but at least as its model's need: its
+#         size after a load or task, or else an estimate from its files. The need never falls, so
+#         that decisions are stable. A new process is expected to grow as its predecessors did.
+# Rule 2: A process's memory is reserved from before its start until its exit. The replacement of a
+#         dead process needs no new reservation, so it never waits.
 # Rule 3: If nothing else is left to evict, a load is always attempted, unless the model is known to
 #         need more than the limit that the user set.
-# Rule 4: A model's memory is reserved from before its load until it is unloaded. The replacement of
-#         a dead process needs no new reservation, so it never waits.
-# Rule 5: A model that the scheduler wants kept is evicted last, one process at a time. It is
-#         reloaded only into unused memory, so it and a task's model never evict each other in turn.
-# Rule 6: Once an online request has waited REQUEST_WAIT_MS for its model, the models that block it
-#         stay only as long as they took to load.
-# Rule 7: A stepwise model stays while it has online requests, since each may take minutes.
+# Rule 4: A reservation may count on the stops under way, but its process starts only when that
+#         memory is free. So a slow stop delays only the load that needs it.
+# Rule 5: A model that the scheduler wants kept is reloaded only into unused memory, so it and a
+#         task's model never evict each other in turn.
+# Rule 6: Growth ends an app with state only above a limit that the user set, and never the last
+#         model. When the machine itself runs out, the memory guard acts.
+# Rule 7: A version that is being replaced ends no app's state to load again.
 # Rule 8: Each GPU is a second budget, with the same order of eviction. A model for a GPU has one
 #         process, on the device that has the most room when it is loaded.
-# Rule 9: An app's only process in the cluster is evicted after all others, since its state is lost.
-# Rule 10: A caller may be waiting for the target of its link. So that target neither evicts nor
-#          waits for callers in use, and may exceed the limit instead, if it fits beside each of its
-#          own. A caller evicts its targets last.
-# Rule 11: A container on reserved GPUs is never evicted. Other models have what it leaves of them.
+# Rule 9: A caller may be waiting for the target of its link. So that target neither evicts nor
+#         waits for callers in use, and may exceed the limit instead, if it fits beside each of its
+#         own.
+# Rule 10: A container on reserved GPUs is never evicted. Other models have what it leaves of them.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
 
 import msgspec
 
 from idunno.base.errors import ModelFailed, NoRoom, NotReady
 from idunno.models.hosted.devices import WHOLE, DeviceUse, Gpu, estimate_gpu_memory
-from idunno.scheduler.core.placement.load_costs import MEMORY_BASE, estimate_memory, format_size, residency_ms
+from idunno.scheduler.core.placement.load_costs import MEMORY_BASE, estimate_memory, format_size
+from idunno.worker.core import eviction
+from idunno.worker.core.eviction import Step, Victim
 from idunno.worker.core.held_model import ONLINE_MS, Model, ProcessRecord
+from idunno.worker.core.held_model import Key as Key
 
 NEED_STEP: Final = 1.1
 """Needs are rounded up to the next power of this, so that small changes do not count."""
 MEASURED_MAX: Final = 10_000
 """Versions whose measured need is kept. An older one is estimated when it is assigned again."""
-REQUEST_WAIT_MS: Final = 1_000
-RESIDENCY_MIN_MS: Final = 200
-"""The minimum residency under rule 6: enough for the requests that waited for that model."""
 CALLER_MS: Final = 60_000
 """A caller counts as in use for this long after a request began, since its end is not reported."""
-
-Key: TypeAlias = tuple[str, int]  # model, version
-
-
-class Step(NamedTuple):
-    """What to do next for a model that is to be loaded."""
-
-    can_load: bool = False  # add the record of its process now
-    unload: tuple[Key, ...] = ()  # unload these, then call again
-    spare: tuple[Key, ...] = ()  # end a process of each of these, then call again
-    again_ms: int | None = None  # otherwise call again at this time, or when a task has ended
+MARGIN_BYTES_MAX: Final = 200 * 10**6
+"""When processes grow and the machine has less left, or a tenth of the limit, stateless models give
+way before the memory guard has to act."""
 
 
 class ModelMemory:
@@ -112,7 +104,7 @@ class ModelMemory:
         model = self.models[key]
         model.used_ms = model.task_ms = now_ms
         self.on_asked(key, now_ms)
-        if not model.is_loaded or model.draining:
+        if not model.is_loaded or model.draining or model.is_dozing:
             return False
         model.tasks += 1
         return True
@@ -152,28 +144,40 @@ class ModelMemory:
         self.check_limit(key)
         if why := self.why_not_beside_caller(key, now_ms):
             raise NotReady(why)
-        model = self.models[key]
-        if model.gpu_need and self._gpu_room(key)[0] is None:
+        gpu, gpu_left = self._gpu_room(key)
+        if self.models[key].gpu_need and gpu is None:
             raise NotReady(f"containers have reserved the GPUs of this worker, and leave no room for {key[0]}")
-        step = self._plan_gpu_eviction(key, now_ms)
-        step = step or self._plan_eviction(key, self._free_bytes(available) - model.need, now_ms)
+        step = self._plan_load(key, -gpu_left, now_ms, gpu)
+        step = step or self._plan_load(key, self.size_of_next(key) - self._free_later(available), now_ms)
         return step or Step(can_load=True)  # there is room, or nothing else can be unloaded
+
+    def size_of_next(self, key: Key) -> int:
+        """The bytes that a further process of the model is expected to grow to."""
+        model = self.models[key]
+        grown = max([model.last_bytes, *(one.measured_bytes for one in model.records if one.state == "serving")])
+        return max(model.need, min(grown, self.limit))
+
+    def may_start(self, key: Key, process: ProcessRecord, available: int) -> bool:
+        """Whether a process that waits has its memory, or no stop under way will free any."""
+        model = self.models[key]
+        has_room = self._free_now(available) >= model.bytes_of(process)
+        has_gpu = model.gpu is None or self._gpu_free(model.gpu) >= 0
+        return (has_room and has_gpu) or not self.has_leaving
+
+    @property
+    def has_leaving(self) -> bool:
+        """Whether a stop with a deadline is under way."""
+        return any(process.is_leaving for one in self.resident.values() for process in one.records)
 
     def waiting_callers(self, key: Key, now_ms: int) -> list[Key]:
         """All callers in use, if one of them calls this model: they may wait for each other."""
-        callers = [
-            other
-            for other, one in self.resident.items()
-            if other[0] != key[0]
-            and (one.is_starting or one.tasks or now_ms - one.used_ms < CALLER_MS)
-            and self._targets(other[0])
-        ]
+        callers = [other for other in self._callers_in_use(now_ms) if other[0] != key[0]]
         return callers if any(key[0] in self._targets(name) for name, _ in callers) else []
 
     def why_not_beside_caller(self, key: Key, now_ms: int) -> str:
-        """Why rule 10 does not let the model load; "" if it does."""
+        """Why rule 9 does not let the model load; "" if it does."""
         model, callers = self.models[key], self.waiting_callers(key, now_ms)
-        is_full = sum(self.models[other].reserved for other in callers) > self.limit
+        is_full = sum(self.models[other].staying_bytes for other in callers) > self.limit
         for other in callers:
             is_too_large = model.is_measured and model.need + self.models[other].need > self.limit
             if key[0] in self._targets(other[0]) and (is_full or is_too_large):
@@ -184,74 +188,98 @@ class ModelMemory:
                 )
         return ""
 
-    def idle_victims(self, key: Key, now_ms: int, available: int) -> tuple[Key, ...]:
+    def idle_victims(self, key: Key, now_ms: int, available: int, size: int = 0) -> tuple[Key, ...]:
         """The unused models to evict so that a kept one can have another process. Empty if it fits
-        already, or if evicting them would not be enough."""
-        left, victims = self._free_bytes(available) - self.models[key].need, list[Key]()
+        already, or if evicting them would not be enough. `size`: as in `fits`."""
+        left, victims = self._free_later(available) - (size or self.size_of_next(key)), list[Key]()
         gpu, gpu_left = self._gpu_room(key)
-        for other, _ in self._eviction_order(key, now_ms):
+        for other, _, _ in self._in_order(self._rivals_of(key, now_ms), now_ms, key):
             one = self.models[other]
             has_tasks = one.tasks > 0 or now_ms - one.task_ms < ONLINE_MS or one.has_open_calls(now_ms)
             helps = left < 0 or (gpu_left < 0 and one.gpu is gpu)
-            stays = has_tasks or one.is_single or other[0] in self._targets(key[0])
-            if helps and not stays and (one.was_kept or not self._is_busy(other, now_ms)):
+            stays = has_tasks or one.has_long_work or one.is_single or other[0] in self._targets(key[0])
+            if helps and not stays and (one.was_kept or not one.is_busy(now_ms)):
                 victims.append(other)
-                left += one.reserved
+                left += one.staying_bytes
                 gpu_left += one.gpu_need if one.gpu is gpu else 0
         return tuple(victims) if min(left, gpu_left) >= 0 else ()
 
     @property
     def is_over_limit(self) -> bool:
-        """Whether several models are loaded, and together exceed the limit or a GPU."""
-        loaded = [one.reserved for one in self.resident.values()]
-        return len(loaded) > 1 and (sum(loaded) > self.limit or any(self._gpu_free(gpu) < 0 for gpu in self.gpus))
+        """Whether several processes together exceed the limit or a GPU."""
+        if sum(len(one.staying) for one in self.resident.values()) < 2:
+            return False
+        return self._staying_bytes() > self.limit or any(self._gpu_free_later(gpu) < 0 for gpu in self.gpus)
 
-    def shrink(self, key: Key, now_ms: int) -> Step | None:
-        """The next step after `key` turned out to need more memory than estimated; None: done."""
-        if key in self.resident and (step := self._plan_gpu_eviction(key, now_ms)):
+    def is_machine_short(self, available: int) -> bool:
+        return self._machine_lacks(available) > 0
+
+    def shrink(self, now_ms: int, available: int) -> Step | None:
+        """The next step after processes have grown; None: done, or nothing may end."""
+        rivals = self._rivals_of_growth(now_ms)
+        for gpu in self.gpus:
+            on_gpu = {key: one for key, one in rivals.items() if one.gpu is gpu}
+            if step := self._plan_shrink(on_gpu, -self._gpu_free_later(gpu), now_ms, gpu):
+                return step
+        stateless = {key: one for key, one in rivals.items() if not one.is_single}
+        missing = max(self._staying_bytes() - self.limit, self._machine_lacks(available))
+        if step := self._plan_shrink(stateless, missing, now_ms):
             return step
-        return self._plan_eviction(key, self.limit - sum(one.reserved for one in self.models.values()), now_ms)
+        held = sum(process.measured_bytes for one in self.resident.values() for process in one.staying)
+        return self._plan_shrink(rivals, held - self.limit, now_ms) if self._strict else None
 
-    def _plan_gpu_eviction(self, key: Key, now_ms: int) -> Step | None:
-        gpu, left = self._gpu_room(key)
-        return self._plan_eviction(key, left, now_ms, gpu)
+    def successors(self, old: Key, loading: Key | None = None) -> list[Key]:
+        """The versions that are loaded to replace this one, and `loading` if it is to be."""
+        versions = self.versions.get(old[0], ())
+        return [key for key in versions if self.models[key].replaces == old and (key == loading or self._stays(key))]
 
-    def _plan_eviction(self, key: Key, left: int, now_ms: int, gpu: Gpu | None = None) -> Step | None:
-        """If `left` is negative, plan to free that many bytes without unloading `key`: of `gpu`, or
-        else of the machine."""
-        if left >= 0:
+    def _plan_load(self, key: Key, missing: int, now_ms: int, gpu: Gpu | None = None) -> Step | None:
+        """Plan to free bytes for this model: of `gpu`, or else of the machine. None: nothing is
+        missing, or nothing can be freed."""
+        if missing <= 0:
             return None
-        rivals = {other: one for other, one in self.models.items() if gpu in (None, one.gpu) and not one.is_pinned}
-        for caller in self.waiting_callers(key, now_ms):
-            rivals.pop(caller, None)
-        spare: list[Key] = []
-        for other, one in rivals.items():
-            if left < 0 and one.processes > max(1, one.tasks, one.kept):
-                spare.append(other)
-                left += one.need
-        if spare:
-            return Step(spare=tuple(spare))
-        victims: list[Key] = []
-        for other, since_ms in self._eviction_order(key, now_ms):
-            if left >= 0:
-                break
-            if other not in rivals:
-                continue
-            if self.models[other].processes > max(1, self.models[other].tasks):
-                if victims:
-                    break
-                return Step(spare=(other,))
-            if since_ms > now_ms:
-                return Step(again_ms=since_ms)
-            victims.append(other)
-            left += rivals[other].reserved if gpu is None else rivals[other].gpu_need
-        busy = [self.models[other] for other in victims if self.models[other].tasks]
-        for one in busy:
-            one.draining = True
-        if victims:
-            return Step() if busy else Step(unload=tuple(victims))
-        others = (one for other, one in rivals.items() if other != key)
-        return Step() if any(one.is_starting or one.count("stopping") for one in others) else None
+        rivals = {other: one for other, one in self._rivals_of(key, now_ms).items() if gpu in (None, one.gpu)}
+        if is_replaced := bool(self.successors(key)):
+            rivals = {other: one for other, one in rivals.items() if not one.is_single}
+        order = self._in_order(rivals, now_ms, key)
+        step = eviction.plan(rivals, order, missing, now_ms, size_of=_measure_of(gpu))
+        must_wait = is_replaced or any(one.is_starting for one in rivals.values())
+        return step or (Step() if must_wait else None)
+
+    def _plan_shrink(
+        self, rivals: Mapping[Key, Model], missing: int, now_ms: int, gpu: Gpu | None = None
+    ) -> Step | None:
+        if missing <= 0:
+            return None
+        order = self._in_order(rivals, now_ms)
+        sharing = {key for key, one in self.resident.items() if gpu in (None, one.gpu) and not one.is_pinned}
+        is_all = set(filter(self._stays, sharing)) == {victim.key for victim in order}
+        last = order[-1].key if order and is_all else None
+        return eviction.plan(rivals, order, missing, now_ms, size_of=_measure_of(gpu), stays=last)
+
+    def _rivals_of(self, key: Key, now_ms: int) -> dict[Key, Model]:
+        """The models whose memory a load of this one may take."""
+        exempt = (key, *self.waiting_callers(key, now_ms))
+        return {other: one for other, one in self.resident.items() if other not in exempt and not one.is_pinned}
+
+    def _rivals_of_growth(self, now_ms: int) -> dict[Key, Model]:
+        """Not a version that is about to serve, nor both ends of a link that is in use."""
+        loaded, linked = {name for name, _ in self.resident}, set[str]()
+        for caller, _ in self._callers_in_use(now_ms):
+            if targets := loaded.intersection(self._targets(caller)):
+                linked |= {caller, *targets}
+        resident = self.resident.items()
+        return {key: one for key, one in resident if not (one.is_pinned or one.replaces or key[0] in linked)}
+
+    def _in_order(self, rivals: Mapping[Key, Model], now_ms: int, loading: Key | None = None) -> list[Victim]:
+        request_times = (one.requested_ms for one in self.models.values() if one.requested_ms is not None)
+        return eviction.in_order(
+            rivals,
+            now_ms,
+            requested_ms=min(request_times, default=None),
+            replaced=[key for key in rivals if self.successors(key, loading)],
+            targets=self._targets(loading[0]) if loading else (),
+        )
 
     def try_claim(self, gpus: Sequence[Gpu], share: int) -> bool:
         """Give a container these cards, or `share` of each, unless others still have too much."""
@@ -267,23 +295,34 @@ class ModelMemory:
 
     def vacate(self, key: Key, gpu: Gpu, now_ms: int) -> Step | None:
         """The next step that makes models leave what a container has claimed; None: done."""
-        return self._plan_eviction(key, self._gpu_free(gpu), now_ms, gpu)
+        if step := self._plan_load(key, -self._gpu_free_later(gpu), now_ms, gpu):
+            return step
+        return Step() if self._gpu_free(gpu) < self._gpu_free_later(gpu) and self._gpu_free(gpu) < 0 else None
 
     def cancel_draining(self) -> None:
         for model in self.resident.values():
             model.draining = False
 
-    def fits(self, key: Key, available: int) -> bool:
-        """Whether the model can be loaded, or have one process more, without unloading another."""
+    def fits(self, key: Key, available: int, size: int = 0) -> bool:
+        """Whether the model can be loaded, or have one process more, without unloading another.
+        `size`: that of the process, if not `size_of_next`."""
         model = self.models[key]
-        if model.gpu_need and (key in self.resident or self._gpu_room(key)[1] < 0):
-            return False
-        return self._free_bytes(available) >= model.need
+        if model.gpu_need:
+            gpu, left = self._gpu_room(key)
+            if key in self.resident or gpu is None or min(left, self._gpu_free(gpu) - model.gpu_need) < 0:
+                return False
+        return self.room(available) >= (size or self.size_of_next(key))
+
+    def fits_later(self, key: Key, available: int, size: int = 0) -> bool:
+        """Whether the stops under way leave room for that."""
+        has_gpu = not self.models[key].gpu_need or (not self._stays(key) and self._gpu_room(key)[1] >= 0)
+        return has_gpu and self._free_later(available) >= (size or self.size_of_next(key))
 
     def displaces(self, key: Key, available: int) -> bool:
         """Whether another version of the model cannot fit beside this one, whatever is evicted."""
-        most = self._free_bytes(available) + sum(one.reserved for other, one in self.models.items() if other != key)
-        versions = (one for other, one in self.models.items() if other[0] == key[0] and other != key)
+        others_bytes = sum(one.staying_bytes for other, one in self.resident.items() if other != key)
+        most = self._free_later(available) + others_bytes
+        versions = (self.models[other] for other in self.versions[key[0]] if other != key)
         new = self.models[key]
         gpu_most = max((gpu.device.memory_bytes - new.gpu_need * (gpu is new.gpu) for gpu in self.gpus), default=0)
         return any(not one.processes and (one.need > most or one.gpu_need > gpu_most) for one in versions)
@@ -292,6 +331,8 @@ class ModelMemory:
         model = self.models[key]
         if not model.processes:
             model.draining = False
+        if model.is_loaded:
+            model.requested_ms = None
         if not model.records:
             self.resident.pop(key, None)
         elif key not in self.resident:
@@ -358,60 +399,72 @@ class ModelMemory:
 
     def room(self, available: int) -> int:
         """The bytes that another model can have without unloading any."""
-        return max(0, self._free_bytes(available))
+        return max(0, min(self._free_now(available), self._free_later(available)))
 
     def describe_usage(self) -> str:
         """The loaded models with their sizes, for error messages."""
-        loaded = [f"{model} ({format_size(one.reserved)})" for (model, _), one in self.models.items() if one.processes]
+        sizes = ((name, max(one.staying_bytes, one.present_bytes)) for (name, _), one in self.resident.items())
+        loaded = [f"{name} ({format_size(size)})" for name, size in sizes if size]
         return ", ".join(loaded[:8]) + (f" and {len(loaded) - 8} more" if len(loaded) > 8 else "")
 
     # -- inside ------------------------------------------------------------------------------------
 
-    def _free_bytes(self, available: int) -> int:
-        used = sum(one.reserved for one in self.resident.values())
-        loading_bytes = sum(one.need for one in self.resident.values() if one.processes and not one.is_loaded)
-        return min(self.limit - used, available - loading_bytes)
+    def _stays(self, key: Key) -> bool:
+        return bool(self.models[key].staying)
+
+    def _staying_bytes(self) -> int:
+        return sum(one.staying_bytes for one in self.resident.values())
+
+    def _leaving_bytes(self) -> int:
+        records = (process for one in self.resident.values() for process in one.records)
+        return sum(process.measured_bytes for process in records if process.is_leaving)
+
+    def _free_now(self, available: int) -> int:
+        """The bytes that no process has, or is about to take."""
+        resident = self.resident.values()
+        unfilled = sum(
+            one.unfilled_bytes(process) for one in resident for process in one.staying if process.state != "waiting"
+        )
+        return min(self.limit - sum(one.present_bytes for one in resident), available - unfilled)
+
+    def _free_later(self, available: int) -> int:
+        """The same once the stops under way are over, and the processes that wait have started."""
+        unfilled = sum(one.unfilled_bytes(process) for one in self.resident.values() for process in one.staying)
+        return min(self.limit - self._staying_bytes(), available + self._leaving_bytes() - unfilled)
+
+    def _machine_lacks(self, available: int) -> int:
+        return min(MARGIN_BYTES_MAX, self.limit // 10) - available - self._leaving_bytes()
+
+    def _callers_in_use(self, now_ms: int) -> list[Key]:
+        return [
+            key
+            for key, one in self.resident.items()
+            if (one.is_starting or one.tasks or now_ms - one.used_ms < CALLER_MS)
+            and one.processes
+            and self._targets(key[0])
+        ]
 
     def _gpu_free(self, gpu: Gpu) -> int:
         return self._unclaimed(gpu) - sum(one.gpu_need for one in self.resident.values() if one.gpu is gpu)
+
+    def _gpu_free_later(self, gpu: Gpu) -> int:
+        staying = (one for one in self.resident.values() if one.gpu is gpu and one.staying)
+        return self._unclaimed(gpu) - sum(one.gpu_need for one in staying)
 
     def _unclaimed(self, gpu: Gpu) -> int:
         return max(0, gpu.device.memory_bytes - self._claimed[gpu.device.id])
 
     def _gpu_room(self, key: Key) -> tuple[Gpu | None, int]:
-        """The GPU that the model has or would get, and the bytes that it leaves there."""
+        """The GPU that the model has or would get, and the bytes that it will leave there."""
         model = self.models[key]
-        if key in self.resident and model.gpu is not None:
-            return model.gpu, self._gpu_free(model.gpu)
-        large_enough = (gpu for gpu in self.gpus if 0 < model.gpu_need <= self._unclaimed(gpu))
-        gpu = max(large_enough, key=self._gpu_free, default=None)
-        return gpu, (0 if gpu is None else self._gpu_free(gpu)) - model.gpu_need
+        gpu = model.gpu
+        if key not in self.resident:
+            large_enough = (gpu for gpu in self.gpus if 0 < model.gpu_need <= self._unclaimed(gpu))
+            gpu = max(large_enough, key=self._gpu_free_later, default=None)
+        left = 0 if gpu is None else self._gpu_free_later(gpu)
+        return gpu, left if self._stays(key) and gpu is not None else left - model.gpu_need
 
-    def _is_busy(self, key: Key, now_ms: int) -> bool:
-        one = self.models[key]
-        return one.tasks > 0 or one.kept > 0 or one.is_single or now_ms - one.online_ms < ONLINE_MS
 
-    def _eviction_order(self, key: Key, now_ms: int) -> Iterator[tuple[Key, int]]:
-        """The loaded models in eviction order, each with the earliest time at which it may go."""
-        found = []
-        request_times = [one.requested_ms for one in self.models.values() if one.requested_ms is not None]
-        callers, targets = self.waiting_callers(key, now_ms), self._targets(key[0])
-        for other, one in self.models.items():
-            if other == key or not one.processes or one.is_starting or one.is_pinned or other in callers:
-                continue
-            if not self._is_busy(other, now_ms):
-                found.append((0, one.used_ms, now_ms, other))
-            else:
-                until_ms = one.loaded_ms + residency_ms(one.load_ms)
-                if not one.tasks and not one.kept:  # the end of its requests is not reported
-                    until_ms = min(until_ms, one.online_ms + ONLINE_MS)
-                if request_times:
-                    earliest_ms = one.loaded_ms + max(RESIDENCY_MIN_MS, one.load_ms)
-                    until_ms = min(until_ms, max(min(request_times) + REQUEST_WAIT_MS, earliest_ms))
-                if has_open_calls := one.has_open_calls(now_ms):
-                    until_ms = max(until_ms, one.online_ms + ONLINE_MS)
-                found.append((3 if has_open_calls else 2 if one.kept else 1, until_ms, until_ms, other))
-        found.sort()
-        found.sort(key=lambda entry: (entry[-1][0] in targets, self.models[entry[-1]].is_single))
-        for _, _, since_ms, other in found:
-            yield other, since_ms
+def _measure_of(gpu: Gpu | None) -> Callable[[Model], int]:
+    """What the end of a model frees: of this GPU, or else of the machine."""
+    return lambda one: one.staying_bytes if gpu is None else one.gpu_need

@@ -82,7 +82,7 @@ class GpuHost(ModelHost):
     def grow(self, count: int) -> None:
         """Only the scheduler adds replicas."""
 
-    async def shed_process(self, reason: Reason) -> bool:
+    def shed_process(self, reason: Reason) -> bool:
         return False
 
     def on_stopping(self, process: Process, reason: Reason) -> None:

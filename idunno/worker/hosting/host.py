@@ -4,7 +4,7 @@
 # Rule 1: A version that is set up but not loaded is *asleep*. A task or request wakes (loads) it.
 #         It gets more processes (core/cores.py) if memory allows and tasks or the scheduler
 #         (keeper.py) need them. It is asleep again when other models need the memory (loads.py), or
-#         it is idle (unloader.py). The scheduler learns that only from polls.
+#         it is idle (unloader.py, processes/sleep.py). Only polls tell the scheduler.
 # Rule 2: A process that dies, busy or idle, is replaced with backoff. While the model has no
 #         process, its tasks are returned to the scheduler, where any worker can take them. The same
 #         applies during the backoff after a load found no memory.
@@ -20,6 +20,7 @@ from functools import partial
 from typing import Final
 
 from idunno.base.errors import Exhausted, IdunnoError, LoadFailed, NotReady
+from idunno.base.tasks import for_each
 from idunno.models.findings import findings_of
 from idunno.models.hosted.devices import NO_CARDS, Cards, DeviceUse
 from idunno.models.signature import Signature, with_timeouts
@@ -95,7 +96,8 @@ class ModelHost:
         self._replacer = Replacer(self, loads)
         self.restarts = Restarts(assignment, settings, self.processes, self._replace)
         self.setup = VersionSetup(self, loads, code, store, files_of, prepare_replay)
-        self._load_ms = self._load_began_ms = 0  # of the last load
+        self.load_ms = self._load_began_ms = 0  # of the last load
+        self.used_ms = 0  # when a task last ended, or it was last woken
         self._memory_failures = 0  # consecutive loads that found no memory
         self._successor: Process | None = None  # the reservation for a restart
         self._recovery_needed = asyncio.Event()
@@ -110,12 +112,25 @@ class ModelHost:
 
     def update(self, assignment: Assignment) -> None:
         """The scheduler has sent the assignment again."""
-        self.latest = assignment
+        has_slept, self.latest = bool(self.sleep_after_s), assignment
         self.setup.update(assignment)
+        self._loader.on_assignment(self)
+        if has_slept:
+            self.preload()
 
     @property
     def is_serving(self) -> bool:
         return self.state in SERVING_STATES
+
+    @property
+    def sleep_after_s(self) -> int:
+        """0: only the need for memory, or the budget of idle models, unloads it."""
+        return self.latest.sleep_after_s
+
+    @property
+    def is_asleep(self) -> bool:
+        """Whether it has no process, and starts none."""
+        return self.state == "asleep" and not self.processes.records
 
     @property
     def is_stepwise(self) -> bool:
@@ -189,35 +204,35 @@ class ModelHost:
 
     async def prove(self, *, must_load: bool = False) -> bool:
         """Whether the version is known to load here, after a load if one is needed."""
-        if self.state in ("asleep", "waking") and (must_load or not self._loader.is_proved(self.key)):
+        if self.state in ("asleep", "waking") and (must_load or self._is_doubtful):
             await asyncio.wait([self._tasks.begin_once("wake", self._wake)])  # the supervisor handles a failure
         return self.is_serving
 
     def preload(self) -> None:
         """If the model is asleep, load it in the background, as far as loads.py allows."""
-        if self.state == "asleep":
+        if self.state == "asleep" and not self.sleep_after_s:
             self._tasks.begin_once("preload", self._preload)
 
     def grow(self, count: int) -> None:
         """Start `count` more processes in the background, as far as there is unused memory."""
         self._tasks.begin_once("grow", partial(self._grow, count))
 
-    async def unload(self, reason: Reason) -> bool:
+    def unload(self, reason: Reason) -> bool:
         """Stop all processes, which no task needs now. Returns False if the model is not loaded."""
         if self.state != "ready":
             return False
         log.info("model unloaded", extra={"model": self.assignment.model, "version": self.assignment.version})
         self._step("evicted")
         self._loader.standby.drop(self.key)
-        await self.processes.end(self.processes.serving, reason)
+        for process in self.processes.loaded:
+            self.processes.retire(process, reason)
         return True
 
-    async def shed_process(self, reason: Reason) -> bool:
-        """Stop the least needed of several idle processes. Returns whether there was one."""
-        idle = self.processes.idle
-        if self.processes.count < 2 or not idle or self.restarts.is_replacing:
+    def shed_process(self, reason: Reason) -> bool:
+        """Stop the least needed of several processes. Returns whether there was one."""
+        if self.restarts.is_replacing or (process := self.processes.least_needed(reason)) is None:
             return False
-        await self.processes.end([min(idle, key=lambda one: (one.is_main, one.runner.last_request_s))], reason)
+        self.processes.retire(process, reason)
         return True
 
     async def close(self, reason: Reason = reasons.UNASSIGNED, *last_work: Awaitable[None]) -> None:
@@ -269,8 +284,10 @@ class ModelHost:
 
     async def load(self, process: Process, *, is_private: bool = False, replaces: Process | None = None) -> None:
         """Load the model into a process whose memory is reserved. If this raises, that is gone."""
-        self._load_began_ms = self._loader.now_ms()
         try:
+            await self._loader.admit(self.key, process)
+            self.processes.start(process)
+            self._load_began_ms = self._loader.now_ms()
             await self._load_into(process, is_private=is_private, replaces=replaces)
         except BaseException as error:
             has_failed = isinstance(error, IdunnoError)
@@ -280,7 +297,7 @@ class ModelHost:
     async def load_first(self, process: Process, *, is_private: bool = False) -> None:
         """As `load`, for the only process, which is timed and measured."""
         await self.load(process, is_private=is_private)
-        self._load_ms = self._loader.now_ms() - self._load_began_ms
+        self.load_ms = self._loader.now_ms() - self._load_began_ms
         try:
             self._loader.record_need(self.key, process.runner.memory_bytes)
             self._loader.memory.check_limit(self.key)
@@ -324,7 +341,7 @@ class ModelHost:
             self.device = self._loader.memory.record_gpu_use(self.key, self.starter.device)
 
     def _on_loaded(self, process: Process) -> None:
-        self._loader.on_loaded(self.key, self._load_ms, is_stepwise=self.is_stepwise)
+        self._loader.on_loaded(self.key, self.load_ms, is_stepwise=self.is_stepwise)
         self._step("loaded")
         if process.state == "stopping":  # it has lost its ports or its volume meanwhile
             self._begin_restart()
@@ -340,12 +357,18 @@ class ModelHost:
         if reason.cause == reasons.CRASH_CAUSE:
             self.crashes += 1
             self._loader.restarts[self.key[0]] += 1
+        if process.has_served:  # a process that has died may have had a leak
+            self._loader.memory.models[self.key].last_bytes = process.runner.memory_bytes if process.is_alive else 0
         if self.state == "ready" and not self.processes.count:
             self._begin_restart()
 
     def on_exit(self, process: Process, reason: Reason) -> None:
+        if process.child is not None and (process.has_served or reason is reasons.LOAD_FAILED):
+            self._loader.ends.add(self.key, process.child.pid, reason, had_state=self.is_single)
         if not self.processes.records and self.state in ("asleep", "waiting for memory"):
             self._let_go()
+            self._loader.idle_changed.set()
+            self._report_sleep()
 
     def forget_crashes(self) -> None:
         self.crashes = 0
@@ -354,7 +377,16 @@ class ModelHost:
 
     @property
     def _is_loading(self) -> bool:
-        return self.state == "loading" and self.processes.count > 0
+        return self.state == "loading" and any(one.state == "starting" for one in self.processes.records)
+
+    @property
+    def _is_doubtful(self) -> bool:
+        """Whether a proof must load it. Only a failure is worth waking one that may sleep."""
+        return self.key in self._loader.failures if self.sleep_after_s else not self._loader.is_proved(self.key)
+
+    def _report_sleep(self) -> None:
+        if self.sleep_after_s:
+            self._loader.on_sleeper_changed()
 
     def _step(self, event: str) -> None:
         new = next_state(self.state, event, self.key)
@@ -362,6 +394,7 @@ class ModelHost:
         if new == "failed":
             self._loader.record_failure(self.key, self.error)
         self._loader.notify()
+        self._report_sleep()
         if not (old in SERVING_STATES and new in SERVING_STATES):
             self._on_change(self)
 
@@ -411,8 +444,8 @@ class ModelHost:
 
     async def _preload(self) -> None:
         async def load() -> None:
-            if self.state == "asleep":
-                await self._tasks.join("wake", self._wake)
+            if not self.sleep_after_s:
+                await self._tasks.join("wake", self._wake_if_it_fits)
 
         try:
             async with self._loader.prefetches:
@@ -426,11 +459,18 @@ class ModelHost:
             if self.queue.may_grow and await self._loader.evict_idle_for(self.key):
                 await self.queue.grow()
 
-        is_loaded = self.state != "asleep"
-        if self.queue.may_grow if is_loaded else await self._loader.evict_idle_for(self.key):
-            async with self.awake(), asyncio.TaskGroup() as group:
-                for _ in range(count - (not is_loaded)):
-                    group.create_task(add())
+        if self.state == "asleep" and await self._loader.evict_idle_for(self.key):
+            await self._tasks.join("wake", self._wake_if_it_fits)
+            count -= 1
+        if count and self.queue.may_grow:
+            with self._loader.using(self.key):
+                await for_each(range(count), lambda _: add(), count)
+
+    async def _wake_if_it_fits(self) -> None:
+        """As `_wake`, for a load that nothing waits for, and that must evict nothing."""
+        if self.is_asleep and (process := self._loader.try_reserve(self.key)) is not None:
+            self._step("needed")
+            await self._wake_into(process)
 
     async def _wake(self) -> None:
         """Load the model again. On failure, schedule the recovery and raise NotReady."""
@@ -438,15 +478,19 @@ class ModelHost:
             raise self.not_ready()
         self._step("needed")
         try:
-            await self.processes.stops_ended()
+            if self.has_one_process or self.restarts.stops_first:  # else it may start beside one that still stops
+                await self.processes.stops_ended()
             process = await self._loader.reserve(self.key)
         except IdunnoError as error:
             raise self._on_wake_failed(error, has_memory=False) from error
+        await self._wake_into(process)
+
+    async def _wake_into(self, process: Process) -> None:
         try:
             await self.load_first(process)
         except IdunnoError as error:
             raise self._on_wake_failed(error, has_memory=True) from error
-        self._memory_failures = 0
+        self._memory_failures, self.used_ms = 0, self._loader.now_ms()
         self._on_loaded(process)
 
     def _on_wake_failed(self, error: IdunnoError, *, has_memory: bool) -> NotReady:

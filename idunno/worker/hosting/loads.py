@@ -1,4 +1,4 @@
-# Loads a worker's models one at a time, within its memory. The I/O shell of core/model_memory.py.
+# Gives a worker's models their memory, and takes it back. The I/O shell of core/model_memory.py.
 #
 # Rule 1: Models wait for memory in FIFO order, for ROOM_S at most. Then the task that needs the
 #         model is returned to the scheduler, so that another worker can take it.
@@ -19,10 +19,13 @@ from idunno.models.findings import Finding
 from idunno.models.hosted.devices import Cards, Gpu
 from idunno.models.hosted.stopping import STOP_TIMEOUT_MAX_S
 from idunno.scheduler.state.printed_lines import without_lines
+from idunno.worker.core.eviction import Step
 from idunno.worker.core.idle_models import IdleModels, Spare, is_quick
-from idunno.worker.core.model_memory import Key, ModelMemory, Step
+from idunno.worker.core.model_memory import Key, ModelMemory
 from idunno.worker.processes import reasons
+from idunno.worker.processes.ends import ProcessEnds
 from idunno.worker.processes.life_cycle import Process
+from idunno.worker.processes.reasons import Reason
 from idunno.worker.processes.standby import Standby
 from idunno.worker.storage.quick_loads import QuickLoads
 
@@ -37,6 +40,11 @@ QUIET_MS: Final = 1_000
 """A new model often gets requests right after its deploy. Leave the CPU to those."""
 READS_MAX: Final = 32
 """A worker that starts may have thousands of models, and a connection takes only 1,024 calls."""
+RECHECK_S: Final = 1.0
+"""Nothing announces that a process has begun or finished long work, or has shrunk."""
+MEASURED_AGE_MAX_MS: Final = 100
+"""Maximum age of the sizes from which a load decides."""
+GROWTH_BYTES_MIN: Final = 10**6
 FREE_AGE_MAX_MS: Final = 1_000
 """Maximum age of the free memory that a poll reports: a busy worker polls 100 times a second."""
 
@@ -71,7 +79,10 @@ class ModelLoader:
         """`available`: the free memory of the machine in bytes."""
         self.memory, self.available, self.idle, self._quick = memory, available, idle, quick
         self.idle_changed = asyncio.Event()  # set when `idle` may give other answers
-        self.standby = Standby()
+        self.has_loaded = asyncio.Event()  # set after each first process of a model
+        self.on_sleeper_changed: Callable[[], None] = lambda: None
+        self.standby, self.ends = Standby(), ProcessEnds()
+        self._measured_at_ms, self._measured_bytes = -MEASURED_AGE_MAX_MS, 0
         self._contents: dict[Key, Content] = {}
         self.restarts = Counter[str]()  # by model, as in ModelUsage
         self.failures: dict[Key, SetupFailure] = {}  # each stays until its version has loaded
@@ -99,12 +110,25 @@ class ModelLoader:
         self._hosts[key], self._contents[key] = host, content
         records = host.processes.records
         self.memory.hold(key, content.file_bytes, records, on_gpu=content.on_gpu, is_pinned=content.is_pinned)
+        self.on_assignment(host)
         self._recall(key)
+
+    def on_assignment(self, host: ModelHost) -> None:
+        """Follow what may change while the worker holds a version."""
+        if self._hosts.get(key := host.key) is not host:
+            return
+        model, replaced = self.memory.models[key], host.latest.replaces
+        model.is_single, model.replaces = host.is_single, (key[0], replaced) if replaced else None
+        if model.may_sleep != bool(host.sleep_after_s):
+            model.may_sleep = not model.may_sleep
+            self.idle.set_spare(key, None)  # only its own setting ends it, and it keeps no spare process
+            self._recall(key)
+        self.notify()
 
     def _recall(self, key: Key) -> None:
         """Use the timing of an earlier load of the same files."""
         content = self._contents[key]
-        if content.spare is not None and self._quick.has(content.digest):
+        if content.spare is not None and self._quick.has(content.digest) and not self.memory.models[key].may_sleep:
             self.idle.set_spare(key, content.spare)
 
     def record_load(self, key: Key, load_ms: int) -> None:
@@ -114,7 +138,7 @@ class ModelLoader:
             self._proved_spares.add(content.spare)
             quick = is_quick(load_ms, content.file_bytes)
             self._quick.record(content.digest, is_quick=quick)
-            self.idle.set_spare(key, content.spare if quick else None)
+            self.idle.set_spare(key, content.spare if quick and not self.memory.models[key].may_sleep else None)
 
     def is_proved(self, key: Key) -> bool:
         """Whether it has loaded since the start. For a known quick model, its libraries suffice."""
@@ -180,6 +204,7 @@ class ModelLoader:
         """Its first process is about to serve."""
         self.memory.on_loaded(key, self.now_ms(), load_ms, is_stepwise=is_stepwise)
         self.idle_changed.set()
+        self.has_loaded.set()
         self.failures.pop(key, None)
 
     def room(self) -> int:
@@ -191,7 +216,12 @@ class ModelLoader:
         return self.memory.room(self._free)
 
     def displaces(self, key: Key) -> bool:
-        return self.memory.displaces(key, self.available())
+        """Whether its load leaves no memory for another version of the model."""
+        model = self.memory.models[key]
+        return model.replaces in model.displaced or self.memory.displaces(key, self.available())
+
+    def displaced_by(self, host: ModelHost) -> list[Key]:
+        return self.memory.models[host.key].displaced if self._hosts.get(host.key) is host else []
 
     def notify(self) -> None:
         """Wake all waiters."""
@@ -206,9 +236,9 @@ class ModelLoader:
 
         Raises NotReady if there is none in time, and ModelFailed if there never will be.
         """
+        self.memory.models[key].displaced = []
         while (process := await self._reserve_in_time(key)) is None:
-            # A process that still stops has a deadline of its own, and frees its memory then.
-            if not any(one.count("stopping") for one in self.memory.resident.values()):
+            if not self.memory.has_leaving:  # else a load that is in the way may be waiting for that stop
                 raise NotReady(
                     f"model {key[0]} was not loaded within {ROOM_S:g} s, because the memory for models is "
                     f"in use: {self.memory.describe_usage()}"
@@ -217,19 +247,30 @@ class ModelLoader:
 
     def reserve_again(self, key: Key) -> Process:
         """Reserve the memory that a process of the model leaves for its successor."""
-        return self._hosts[key].processes.add(Process())
+        return self._add_process(key, self.memory.size_of_next(key))
+
+    def _add_process(self, key: Key, size: int) -> Process:
+        is_growth = size > self.memory.models[key].need  # else it would outlast an estimate that is too high
+        return self._hosts[key].processes.add(Process(expected_bytes=size if is_growth else 0))
 
     async def _reserve_in_time(self, key: Key) -> Process | None:
         self.collect_request_times()
         # The model whose turn it is may be waiting for the memory of this one's caller.
         turn = nullcontext() if self.memory.waiting_callers(key, self.now_ms()) else self._load_lock
+        if self.memory.successors(key) and not self.memory.fits_later(key, self.available()):
+            turn = nullcontext()  # it waits for the end of the deploy, which others need not
         try:
             async with asyncio.timeout(ROOM_S), turn:
                 await self.standby.end()
                 await self._take_steps(key, lambda: self.memory.make_room(key, self.now_ms(), self.available()))
-                return self.reserve_again(key)
+                return self._add_process(key, self.memory.size_of_next(key))
         except TimeoutError:
             return None
+
+    async def admit(self, key: Key, process: Process) -> None:
+        """Wait until the processes whose memory this one has reserved are gone."""
+        while self.memory.has_leaving and not self.memory.may_start(key, process, self.available()):
+            await is_set_within(self._changed, RECHECK_S)
 
     @asynccontextmanager
     async def gpu_for_load(self, key: Key) -> AsyncIterator[Gpu | None]:
@@ -270,39 +311,71 @@ class ModelLoader:
                 self.memory.on_asked(key, at_ms)
 
     def record_need(self, key: Key, size: int) -> None:
-        """Record the private memory of one of the model's processes, in bytes. If it exceeds the
-        estimate, other models are unloaded."""
+        """Record the bytes of one of the model's processes, after a load or a task."""
         self.memory.record_need(key, size)
+        self.check_sizes()
+
+    def check_sizes(self) -> None:
+        """Measure all processes, and stop some if they have outgrown the memory."""
+        before = self._measured_bytes
+        self._measure()
+        self._measured_bytes = sum(
+            one.measured_bytes for model in self.memory.resident.values() for one in model.records
+        )
         if (waiting := self.standby.key) is not None and not self.memory.fits(waiting, self.available()):
             self.standby.drop()
-        if (self._shrink_task is None or self._shrink_task.done()) and self.memory.is_over_limit:
-            self._shrink_task = begin(self._shrink(key), f"room for model {key[0]}")
+        has_grown = self._measured_bytes >= before + GROWTH_BYTES_MIN
+        is_short = self.memory.is_over_limit or (has_grown and self.memory.is_machine_short(self.available()))
+        if is_short and (self._shrink_task is None or self._shrink_task.done()):
+            self._shrink_task = begin(self._shrink(), "room for models that have grown")
 
-    async def _shrink(self, key: Key) -> None:
+    def _measure(self) -> None:
+        self._measured_at_ms = self.now_ms()
+        for key in self.memory.resident:
+            self._hosts[key].processes.measure()
+
+    def _refresh(self) -> None:
+        """Bring up to date what a choice of victims depends on."""
+        self.collect_request_times()
+        if self.now_ms() >= self._measured_at_ms + MEASURED_AGE_MAX_MS:
+            self._measure()
+
+    async def _shrink(self) -> None:
         async with self._load_lock:
-            await self._take_steps(key, lambda: self.memory.shrink(key, self.now_ms()))
+            await self._take_steps(None, lambda: self.memory.shrink(self.now_ms(), self.available()))
 
     async def close(self) -> None:
         await end(self._shrink_task)
 
-    async def _take_steps(self, key: Key, next_step: Callable[[], Step | None]) -> None:
+    async def _take_steps(self, key: Key | None, next_step: Callable[[], Step | None]) -> None:
+        """Stop processes, without waiting for their exit. `key`: the model that needs memory."""
         try:
             while True:
                 changed = self._changed
-                self.collect_request_times()
+                self._refresh()
                 step = next_step()
                 if step is None or step.can_load:
                     return
-                reason = reasons.memory_for(*key)
-                ended = [await self._hosts[other].shed_process(reason) for other in step.spare]
-                ended += await asyncio.gather(*(self._hosts[other].unload(reason) for other in step.unload))
-                if any(ended):
-                    continue
-                left_s = None if step.again_ms is None else max(0.0, (step.again_ms - self.now_ms()) / 1000)
-                await is_set_within(changed, left_s)
+                reason = reasons.GROWTH if key is None else reasons.memory_for(*key)
+                stopped = [self._hosts[other].shed_process(reason) for other in step.spare]
+                stopped += [self._evict(other, key, reason) for other in step.unload]
+                if not any(stopped):
+                    left_s = RECHECK_S if step.again_ms is None else (step.again_ms - self.now_ms()) / 1000
+                    await is_set_within(changed, min(max(0.0, left_s), RECHECK_S))
         finally:
             self.memory.cancel_draining()
             self.notify()
+
+    def _evict(self, victim: Key, key: Key | None, reason: Reason) -> bool:
+        """Unload a model, and note whose deploy has to announce that."""
+        successors = self.memory.successors(victim, key)
+        if not self._hosts[victim].unload(reasons.REPLACED if successors else reason):
+            return False
+        for successor in successors:
+            self.memory.models[successor].displaced.append(victim)
+        if key is not None and not successors and self.memory.models[victim].is_single:
+            self.memory.models[key].displaced.append(victim)
+        return True
 
     def is_busy(self) -> bool:
         """Whether a model has tasks or requests."""
@@ -310,26 +383,34 @@ class ModelLoader:
         since_ms = self.now_ms() - QUIET_MS
         return any(one.tasks or one.online_ms > since_ms for one in self.memory.resident.values())
 
-    def has_room_for(self, key: Key) -> bool:
-        """Whether one more process of the model fits, and no other model waits for memory."""
-        return not self._load_lock.locked() and self.memory.fits(key, self.available())
+    def has_room_for(self, key: Key, size: int = 0) -> bool:
+        """Whether one more process of the model fits, and no other model waits for memory. `size`:
+        as in ModelMemory.fits."""
+        self._refresh()
+        return not self._load_lock.locked() and self.memory.fits(key, self.available(), size)
 
-    def try_reserve(self, key: Key) -> Process | None:
+    def try_reserve(self, key: Key, size: int = 0) -> Process | None:
         """Reserve memory for one more process of the model, if there is some."""
         if self.standby.key != key:
             self.standby.drop()
-        return self.reserve_again(key) if self.has_room_for(key) else None
+        if not self.has_room_for(key, size):
+            return None
+        return self._add_process(key, size or self.memory.size_of_next(key))
 
-    async def evict_idle_for(self, key: Key) -> bool:
-        """Evict unused models so that a kept one can have another process. Returns whether it
-        fits."""
+    async def evict_idle_for(self, key: Key, size: int = 0) -> bool:
+        """Evict unused models so that this one can have another process. Returns whether it fits,
+        once they have exited."""
         if self._load_lock.locked():
             return False
-        self.collect_request_times()
-        async with self._load_lock:
-            idle_victims = self.memory.idle_victims(key, self.now_ms(), self.available())
-            await asyncio.gather(*(self._hosts[other].unload(reasons.memory_for(*key)) for other in idle_victims))
-        return self.memory.fits(key, self.available())
+        self._refresh()
+        memory = self.memory
+        for other in memory.idle_victims(key, self.now_ms(), self.available(), size):
+            self._evict(other, key, reasons.memory_for(*key))
+        while not (fits := memory.fits(key, self.available(), size)):
+            if not (memory.has_leaving and memory.fits_later(key, self.available(), size)):
+                break
+            await is_set_within(self._changed, RECHECK_S)
+        return fits
 
     async def run_when_idle(self, key: Key, load: Callable[[], Awaitable[None]]) -> None:
         """Wait until the worker is idle, then call `load` if the model fits into free memory."""

@@ -65,6 +65,7 @@ class ProcessQueue:
 
     def release(self, runner: Runner, *, done: bool) -> None:
         """`done`: the task completed. Otherwise a process that is gone counts as a crash."""
+        self._host.used_ms = self._loader.now_ms()
         if (process := self._processes.find(runner)) is None:
             return
         if done:

@@ -41,7 +41,7 @@ class Replacer:
                 return
             if host.restarts.stops_first:
                 await self._stop_and_start(old, reason)
-            elif await self._loader.evict_idle_for(host.key) and (new := self._loader.try_reserve(host.key)):
+            elif new := await self._reserve_beside():
                 await host.load_extra(new, replaces=old)
                 await self.retire(old, reason)
             elif host.restarts.error:
@@ -80,9 +80,15 @@ class Replacer:
         if (process := self._processes.find(runner)) is not None:
             await self.retire(process, reasons.VOLUME)
 
+    async def _reserve_beside(self) -> Process | None:
+        """The memory for a replacement. It grows only once it has taken over."""
+        key = self._host.key
+        need = self._loader.memory.models[key].need
+        return self._loader.try_reserve(key, need) if await self._loader.evict_idle_for(key, need) else None
+
     def _starts_max(self) -> int:
         """How many processes may load at once. Each would see the same free memory."""
-        return max(1, self._loader.available() // self._loader.memory.models[self._host.key].need)
+        return max(1, self._loader.available() // self._loader.memory.size_of_next(self._host.key))
 
     async def _add_if_it_fits(self) -> None:
         key = self._host.key
@@ -99,7 +105,7 @@ class Replacer:
                 continue
             self._processes.give_back(old)
             if not (host.is_single or old.has_long_work or len(self._processes.serving) < 2):
-                await self._processes.end([old], reasons.threads(host.threads.chosen))
+                self._processes.retire(old, reasons.threads(host.threads.chosen))
 
     async def _stop_and_start(self, old: Process, reason: Reason) -> None:
         if await self._host.queue.withdraw(old):

@@ -186,8 +186,8 @@ class Restarts:
         await tasks.end(self._task)
 
     def _loaded(self) -> list[tuple[Process, Revision]]:
-        """The processes whose end is not decided yet, with their settings."""
-        staying = (one for one in self._processes.active if one.is_alive)
+        """The processes that are not about to end, with their settings."""
+        staying = (one for one in self._processes.records if one.is_alive and not one.is_leaving)
         return [(one, one.revision) for one in staying if one.revision is not None]
 
     def _outdated(self) -> Process | None:

@@ -22,6 +22,7 @@ from idunno.models.kinds import kind
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.sdfs.client.file_client import FileClient
 from idunno.sdfs.core.environment_names import is_wheel
+from idunno.worker.core.held_model import Key
 from idunno.worker.core.process_spec import ProcessSpec
 from idunno.worker.hosting.example_check import ExampleCheck
 from idunno.worker.hosting.loads import Content, ModelLoader
@@ -71,11 +72,13 @@ class VersionSetup:
 
     @property
     def progress(self) -> str:
-        """Progress for a client that waits for the deploy; "": nothing to report."""
-        if self._is_replaying:
-            return "trying the new version on recent rows"
+        """For a client that waits for the deploy: a line with the step, or an empty one, and then
+        one for each notice."""
         host = self._host
-        return load_progress(host.loading_ms, host.restarts.settings.timeouts) or self._code.progress(*host.key)
+        step = load_progress(host.loading_ms, host.restarts.settings.timeouts) or self._code.progress(*host.key)
+        if self._is_replaying:
+            step = "trying the new version on recent rows"
+        return "\n".join([step, *map(self._notice_of, self._loader.displaced_by(host))])
 
     async def install(self) -> None:
         """Install the model's packages or image, and make it known to the cache and the loader."""
@@ -130,7 +133,8 @@ class VersionSetup:
         try:
             process = await self._check_and_load(process, replay)
         finally:
-            self.displaced_ms = max(1, self._loader.now_ms() - began_ms) if displaces else 0
+            if displaces or self._loader.displaces(key):  # it may have turned out larger
+                self.displaced_ms = max(1, self._loader.now_ms() - began_ms)
         if self._must_test_load:  # it is about to serve, so the old version must not evict it
             self._loader.memory.on_request_served(key, self._loader.now_ms())
         return process
@@ -147,11 +151,20 @@ class VersionSetup:
     async def close(self) -> None:
         await self._installation.aclose()
 
+    def _notice_of(self, displaced: Key) -> str:
+        model, version = displaced
+        if model == self._host.key[0]:
+            return (
+                f"there is no memory for both versions, so version {version} stops first; "
+                "it loads again if the new one fails"
+            )
+        return f"{model} was stopped to make room, and has lost what it had in memory: see `idunno status`"
+
     def _must_load(self) -> bool:
         """Another worker's load says nothing about this one's GPU."""
         host = self._host
-        has_failed = host.key in self._loader.failures
-        return host.signature is None or self._must_test_load or has_failed or host.assignment.needs.gpu
+        must_try_gpu = host.assignment.needs.gpu and not host.sleep_after_s
+        return host.signature is None or self._must_test_load or host.key in self._loader.failures or must_try_gpu
 
     async def _check_and_load(self, process: Process, replay: PendingReplay | None) -> Process:
         host = self._host

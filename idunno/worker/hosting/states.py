@@ -47,7 +47,9 @@ def load_progress(loading_ms: int, timeouts: TimeoutSettings) -> str:
 def wait_reason(state: str, key: Key, loader: ModelLoader, files: ModelFiles) -> str:
     """Why a version in this state cannot take a request yet."""
     memory, now_ms = loader.memory, loader.now_ms()
-    if state in ("waking", "waiting for memory") and not memory.models[key].processes:
+    if state == "waking" and memory.models[key].count("stopping") and not memory.models[key].count("starting"):
+        return "its last process is still stopping"
+    if state in ("waking", "waiting for memory") and not memory.models[key].count("starting"):
         usage = memory.describe_usage() or "by other programs"
         return memory.why_not_beside_caller(key, now_ms) or f"it is waiting for memory, which is in use: {usage}"
     if state == "fetching" or (state == "waking" and not files.is_pinned):

@@ -49,7 +49,7 @@ class Unloader:
         while not self._is_closed:
             self._loader.idle_changed.clear()
             await self._runners.keep(self._loader.idle.spares_needed())
-            if not await self._unload_one():
+            if not self._unload_one():
                 if clock() >= self._check_s:
                     self._check_s = clock() + CHECK_S
                     for key in self._loader.idle.missing():
@@ -61,9 +61,12 @@ class Unloader:
                 except TimeoutError:
                     self._check_s = 0.0  # a timer may fire a moment early
 
-    async def _unload_one(self) -> bool:
+    def _unload_one(self) -> bool:
+        resident = filter(None, map(self._hosts.get, self._loader.memory.resident))
+        if any(process.reason is IDLE for host in resident for process in host.processes.records):
+            return False  # its exit begins the next check
         self._loader.collect_request_times()
         for key in self._loader.idle.surplus(self._loader.now_ms()):
-            if (host := self._hosts.get(key)) is not None and self._may_end(key) and await host.unload(IDLE):
+            if (host := self._hosts.get(key)) is not None and self._may_end(key) and host.unload(IDLE):
                 return True
         return False

@@ -3,6 +3,8 @@
 Rule 1: A process has one record. Every count of processes, and of their memory, is derived from
         the records, which are removed only at the exit.
 Rule 2: Every stop is a call of `retire` with a reason. It waits for nothing.
+Rule 3: An economy cuts off no work: the process gets no new requests, and ends when it is done. A
+        later stop of another kind limits that to the usual drain.
 """
 
 from __future__ import annotations
@@ -29,8 +31,12 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("idunno.worker")
 
+EXPECTATION_S: Final = 60.0
+"""How long memory stays reserved for the growth of a new process, such as by weights that load at
+its first request."""
 TRANSITIONS: Final[dict[ProcessState, tuple[ProcessState, ...]]] = {
     "standby": ("starting", "stopping"),
+    "waiting": ("starting", "stopping"),
     "starting": ("serving", "stopping"),
     "serving": ("stopping",),
     "stopping": (),
@@ -41,8 +47,10 @@ TRANSITIONS: Final[dict[ProcessState, tuple[ProcessState, ...]]] = {
 class Process:
     """The record of one process."""
 
-    state: ProcessState = "starting"
+    state: ProcessState = "waiting"
     child: Runner | None = None  # None until it is spawned
+    expected_bytes: int = 0  # what its predecessors grew to
+    measured_bytes: int = 0
     threads: int = 0  # with which it was loaded
     is_main: bool = False  # it may use all cores
     revision: Revision | None = None  # its settings, once it has loaded
@@ -52,7 +60,7 @@ class Process:
     is_taken: bool = False  # by a task, or by whatever else calls it
     is_withdrawn: bool = False  # no further task may take it
     given_back: int = 0  # higher than that of each process that has been idle for longer
-    has_served: bool = False
+    served_s: float | None = None  # since when, by the loop's clock
     reason: Reason | None = None  # why it stops
     is_gone: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -73,6 +81,20 @@ class Process:
     @property
     def has_long_work(self) -> bool:
         return self.child is not None and self.child.has_long_work
+
+    @property
+    def has_served(self) -> bool:
+        return self.served_s is not None
+
+    @property
+    def is_patient(self) -> bool:
+        """Whether it stops for an economy, and so without a deadline."""
+        return self.reason is not None and self.reason.is_economy
+
+    @property
+    def is_leaving(self) -> bool:
+        """Whether its memory will soon be free."""
+        return self.state == "stopping" and not (self.is_patient and self.has_long_work)
 
 
 class Owner(Protocol):
@@ -102,7 +124,7 @@ class ProcessTable:
     @property
     def active(self) -> list[Process]:
         """Those that serve, or are about to."""
-        return [one for one in self.records if one.state in ("starting", "serving")]
+        return [one for one in self.records if one.state in ("waiting", "starting", "serving")]
 
     @property
     def count(self) -> int:
@@ -111,6 +133,11 @@ class ProcessTable:
     @property
     def serving(self) -> list[Process]:
         return [one for one in self.records if one.state == "serving"]
+
+    @property
+    def loaded(self) -> list[Process]:
+        """Those that serve, or still finish their work."""
+        return [one for one in self.records if one.has_served]
 
     @property
     def idle(self) -> list[Process]:
@@ -128,6 +155,26 @@ class ProcessTable:
         """When one of them last received an online request; 0: never."""
         return int(max((runner.last_request_s for runner in self.runners), default=0.0) * 1000)
 
+    def measure(self) -> None:
+        now_s = asyncio.get_running_loop().time()
+        for one in self.records:
+            one.measured_bytes = 0 if one.child is None else one.child.memory_bytes
+            if one.served_s is not None and now_s >= one.served_s + EXPECTATION_S:
+                one.expected_bytes = 0
+
+    def least_needed(self, reason: Reason) -> Process | None:
+        """The process that the version can best do without, unless it is the only one. A stop that
+        may cut off work avoids that first, and takes a patient stop before another such process."""
+        idle = self.idle if len(self.serving) > 1 else []
+        if reason.is_economy:
+            return min(idle, key=lambda one: (one.is_main, one.has_long_work, one.runner.last_request_s), default=None)
+        lingering = [one for one in self.records if one.state == "stopping" and not one.is_leaving]
+        return min(
+            lingering + idle,
+            key=lambda one: (one.has_long_work, one.is_idle, one.is_main, one.runner.last_request_s),
+            default=None,
+        )
+
     # -- from the start to the exit ----------------------------------------------------------------
 
     def add(self, process: Process) -> Process:
@@ -135,6 +182,10 @@ class ProcessTable:
         self.records.append(process)
         self._owner.on_records_changed()
         return process
+
+    def start(self, process: Process) -> None:
+        """Its memory is free."""
+        self._step(process, "starting")
 
     def attach(self, process: Process, runner: Runner) -> None:
         """It is spawned. A repeated load attaches another runner, after closing the last."""
@@ -149,7 +200,7 @@ class ProcessTable:
     def serve(self, process: Process) -> None:
         """It has loaded, and takes tasks from now on."""
         self._step(process, "serving")
-        process.has_served, process.given_back = True, next(self._serial)
+        process.served_s, process.given_back = asyncio.get_running_loop().time(), next(self._serial)
         self._retire_if_dead(process)
 
     def give_back(self, process: Process) -> None:
@@ -161,6 +212,8 @@ class ProcessTable:
     def retire(self, process: Process, reason: Reason) -> None:
         """Begin its stop. A task that still has it gets NotReady."""
         if process.state == "stopping":
+            if process.is_patient and not reason.is_economy and process.is_alive:
+                self._hurry(process, reason)
             return
         process.reason = reason
         self._step(process, "stopping")
@@ -182,9 +235,15 @@ class ProcessTable:
     async def stops_ended(self) -> None:
         await self._stops.ended()
 
+    def _hurry(self, process: Process, reason: Reason) -> None:
+        process.reason = reason
+        self._log(process, reason)
+        self._stops.begin(process.runner.close(), f"stop of a process of {self.key[0]}")
+        self._owner.on_records_changed()
+
     async def _stop(self, process: Process) -> None:
         try:
-            await process.runner.close()
+            await (process.runner.close_when_done() if process.is_patient else process.runner.close())
         finally:
             self._remove(process)
 

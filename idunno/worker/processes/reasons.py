@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final, Literal, NamedTuple
 
+from idunno.base.times import age_text
+
 
 class Reason(NamedTuple):
     """The reason for one stop. An `ordered` or `needed` stop ends open work after the drain. An
@@ -39,6 +41,9 @@ IDLE: Final = Reason("economy", "idle", "it was idle, and loads quickly")
 CRASH_CAUSE: Final = "crash"
 MEMORY_CAUSE: Final = "memory"
 
+GROWTH: Final = Reason("needed", MEMORY_CAUSE, "the processes on its worker had outgrown the memory for models")
+REPLACED: Final = Reason("needed", "replaced", "there was no memory for both it and the version that replaces it")
+
 
 def crash(how: str) -> Reason:
     return Reason("needed", CRASH_CAUSE, f"it has died: {how}")
@@ -50,6 +55,10 @@ def sick(symptom: str) -> Reason:
 
 def memory_for(model: str, version: int) -> Reason:
     return Reason("needed", MEMORY_CAUSE, f"{model} version {version} needed its memory")
+
+
+def sleep(after_s: int) -> Reason:
+    return Reason("economy", "sleep", f"it went to sleep after {age_text(1000 * after_s)} without work")
 
 
 def threads(count: int) -> Reason:

@@ -59,7 +59,12 @@ class Processes:
             raise AssertionError("a task goes on without a process")
         if not self.runner.alive:
             dead, self.runner = self.runner, None
-            self.runner = await self._queue.renew(dead)
+            try:
+                self.runner = await self._queue.renew(dead)
+            except ModelDied as death:
+                if death.killed:
+                    raise
+                raise ModelFailed(str(death)) from death  # it died in its load, and so of no row
         return self.runner
 
     async def run(self, request: Run) -> TaskResult:

@@ -148,8 +148,8 @@ class ThreadTuner:
         memory, available = self._loader.memory, self._loader.available()
         model = memory.models[host.key]
         idle = memory.idle_victims(host.key, self._loader.now_ms(), available)
-        room = memory.room(available) + sum(memory.models[key].reserved for key in idle)
-        return model.processes + room // model.need
+        room = memory.room(available) + sum(memory.models[key].staying_bytes for key in idle)
+        return model.processes + room // memory.size_of_next(host.key)
 
     def _is_adjustable(self, host: ModelHost) -> bool:
         return host.state == "ready" and host.assignment.runtime == WEB and not self._why_fixed(host)

@@ -34,7 +34,7 @@ def test_workers_that_have_the_model_when_planning_ends(files, kind, loaded):
         hosts = [machine.node.agent.host("model", 1) for machine in world.machines]
         await world.until(lambda: all(host.state == "ready" for host in hosts), "the loads", 60)
         for machine, host in zip(world.machines, hosts, strict=True):
-            machine.loop.create_task(host.unload(IDLE))
+            machine.loop.call_soon(host.unload, IDLE)
         await world.until(lambda: all(host.state == "asleep" for host in hosts), "the unloads", 60)
         job, ledger = await site.start(dry_run=kind == "dry"), world.leader().node.machine.ledger
         await world.until(lambda: ledger.job(job).state != "planning", "the plan", 60)

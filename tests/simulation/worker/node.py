@@ -7,9 +7,9 @@ from collections import defaultdict
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 
 from idunno.base.tasks import begin
-from idunno.worker.core.process_spec import ProcessSettings
+from idunno.worker.core.process_spec import ProcessSettings, Revision
 from idunno.worker.hosting.model_code import ModelCode
-from idunno.worker.hosting.restarts import Revision, SettingsSource
+from idunno.worker.hosting.restarts import SettingsSource
 from idunno.worker.hosting.volume_access import VolumeAccess, VolumeBusy
 
 

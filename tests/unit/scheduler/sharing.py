@@ -128,7 +128,7 @@ class Worker:
                 self.loads.append((key, False))
         while self.loads:
             key, is_loaded = self.loads[0]
-            step = self.memory.shrink(key, now_ms) if is_loaded else self.memory.make_room(key, now_ms, PLENTY)
+            step = self.memory.shrink(now_ms, PLENTY) if is_loaded else self.memory.make_room(key, now_ms, PLENTY)
             for other in step.unload if step is not None else ():
                 end(self.memory, other, self.memory.models[other].processes)
             if step is None or step.can_load:

@@ -53,7 +53,7 @@ def test_a_measurement_only_raises_the_estimate():
             memory.record_gpu_use(B, DeviceUse("0", "card", 1, 1, 0.0, memory_bytes=measured)).memory_bytes == counted
         )
     assert memory.is_over_limit
-    assert memory.shrink(B, LATER_MS).unload == (A,)
+    assert memory.shrink(LATER_MS, PLENTY).unload == (A,)
 
 
 @pytest.mark.parametrize(("sizes", "error"), [((), "no usable GPU"), ((1, 1), "see gpu_memory")])

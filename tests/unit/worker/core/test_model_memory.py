@@ -105,7 +105,7 @@ def test_spare_processes_go_before_any_model_does() -> None:
     load(made, "a", 0)
     for _ in range(2):
         assert made.fits(key("a"), PLENTY)
-        start(made, key("a"))
+        start(made, key("a"), "serving")
     assert made.begin(key("a"), 1)
     assert made.make_room(key("b"), 2, PLENTY) == Step(spare=(key("a"),))
     end(made, key("a"), 1)

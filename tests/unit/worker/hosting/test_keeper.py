@@ -21,6 +21,7 @@ def hurry(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(keeper, "CHECK_S", 0.01)
     monkeypatch.setattr(keeper, "SPARE_MS", 0)
     monkeypatch.setattr("idunno.worker.core.model_memory.ONLINE_MS", 1)
+    monkeypatch.setattr("idunno.worker.core.held_model.ONLINE_MS", 1)
 
 
 @pytest.mark.real_time

@@ -125,7 +125,7 @@ async def test_an_app_that_gets_state_has_all_cores_at_its_next_start(tmp_path, 
             first.is_taken = True
             app.host.threads.drop_choice()
             await app.host.processes.end([first], ONE_PROCESS)
-        while await app.host.shed_process(ONE_PROCESS):
+        while app.host.shed_process(ONE_PROCESS):
             pass
         await app.host.restart()
         assert app.threads == [4]
