@@ -144,7 +144,7 @@ def _rollback(machine: MachineState, command: c.Rollback, caller: Caller) -> msg
     if not machine.registry.earlier_result(command.model, caller.request):
         check_no_jobs(machine, command.model)
         check_no_replacement(machine.volumes.find(command.model))
-        _check_target_may_sleep(machine, command)
+        check_version_may_sleep(machine, command.model, command.to or machine.registry.rollback_target(command.model))
     done = machine.registry.rollback(
         command, caller.request, machine.roster.name, machine.now_ms, partial(_needs, machine)
     )
@@ -155,10 +155,10 @@ def _rollback(machine: MachineState, command: c.Rollback, caller: Caller) -> msg
     return done
 
 
-def _check_target_may_sleep(machine: MachineState, command: c.Rollback) -> None:
-    model, registry = command.model, machine.registry
-    if (target := registry.version(model, command.to or registry.rollback_target(model))) is not None:
-        check_sleep_allows(machine, model, target.needs.gpus, target.workers_min, f"version {target.version}")
+def check_version_may_sleep(machine: MachineState, model: str, version: int) -> None:
+    """As `check_sleep_allows`, for a kept version that would run again."""
+    if (record := machine.registry.version(model, version)) is not None:
+        check_sleep_allows(machine, model, record.needs.gpus, record.workers_min, f"version {version}")
 
 
 def check_undeploy(machine: MachineState, model: str) -> None:

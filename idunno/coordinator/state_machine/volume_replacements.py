@@ -64,6 +64,7 @@ def rollback_version(machine: MachineState, model: str, copy: VolumeCopy) -> int
         return 0
     machine.registry.check_not_stopped(model)
     check_no_jobs(machine, model)
+    model_changes.check_version_may_sleep(machine, model, copy.version)
     return copy.version
 
 

@@ -184,3 +184,12 @@ def test_unchanged_files_lose_only_the_mark_of_an_open_request(before, seen, rec
     record = v.VolumeRecord("m", 1, source=1, copies=(v.VolumeCopy(1, 0, 1, ("a",), consistency=before),))
     assert unless_repeated(v.VolumeCopy(2, 0, 1, ("a",), True, consistency=seen), record).consistency == recorded
     assert (unless_repeated(v.VolumeCopy(2, 0, 1, ("a",), consistency=seen), record) is None) == (recorded == before)
+
+
+def test_a_restore_replaces_no_file_if_sleep_rules_out_its_rollback(world):
+    world.do(c.Configure("m", 1, 0, 0, 1_000, 1, 0))
+    copy(world, version=1)
+    deploy(world, NO_ACCESS)
+    world.do(change(sleep_after=60))
+    assert refused(world, v.ReplaceFiles(*now(world), 1, with_rollback=True)) is Conflict
+    assert volume(world).replacement is None
