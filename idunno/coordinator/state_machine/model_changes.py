@@ -372,9 +372,11 @@ def _check_no_deploy(machine: MachineState, model: str) -> None:
     serving, pending = machine.registry.get(model), machine.registry.pending(model)
     if serving.before == NEVER_SERVED and serving.state != "failed":
         raise Conflict(f"{model} is not stopped, because it is being set up: wait for that, or undeploy it")
-    if pending is not None and pending.state != "failed":
+    rollout = machine.registry.rollout(model)
+    new = pending if rollout is None else machine.registry.version(model, rollout.version)
+    if new is not None and new.state == "undeployed":
         raise Conflict(
-            f"{model} is not stopped, because version {pending.version} is being set up: wait for that, "
+            f"{model} is not stopped, because version {new.version} is being set up: wait for that, "
             f"or abandon it with `idunno rollback {model} --to {serving.version}`"
         )
 

@@ -100,3 +100,11 @@ def test_an_undeploy_forgets_the_stop(world):
     world.do(c.Undeploy("m"))
     deploy(world, NO_ACCESS)
     assert serving(world).state == "deployed"
+
+
+@pytest.mark.parametrize("percent", [0, 10], ids=["shadow", "canary"])
+def test_a_rollout_must_be_set_up_first(world, percent):
+    version = deploy(world, NO_ACCESS, ready=False, trial=percent)
+    assert refused(world, STOP) is Conflict
+    world.do(c.ReportWorker("m", version, N1), SYSTEM)
+    assert world.do(STOP).changed
