@@ -89,6 +89,8 @@ def configure_versions(machine: MachineState, model: str) -> None:
     for record in machine.registry.versions(model):
         overruled_by = record.configured.overruled_by if config.for_code else ""
         has_varied = bool(config.for_code or config.volumes) or record.configured.has_varied
+        if config.volumes and own_counts(record).ask_for_several:
+            record = replace(record, workers_wanted=0, workers_min=0, workers_max=0)
         may_sleep = not flag_against_sleep(record.needs.gpus, record.workers_min)
         configured = Configured(
             bool(config),
@@ -103,8 +105,6 @@ def configure_versions(machine: MachineState, model: str) -> None:
         )
         if configured == NOT_CONFIGURED:
             configured = NOT_CONFIGURED  # a snapshot omits only the default itself
-        if config.volumes and own_counts(record).ask_for_several:
-            record = replace(record, workers_wanted=0, workers_min=0, workers_max=0)
         machine.registry.update(replace(record, configured=configured))
     trust.enforce_on(machine, machine.registry.versions(model))
     confine_to_holder(machine, model)
@@ -146,10 +146,13 @@ def _check_running(machine: MachineState, old: ConfigRecord, config: ModelConfig
 
 
 def _check_versions_may_sleep(machine: MachineState, model: str) -> None:
-    """Raises Conflict."""
-    for record in machine.versions_in_use(model):
+    """A first version that has failed counts too, since a load or a restart may revive it. Raises
+    Conflict."""
+    for record in (*machine.registry.versions(model)[:1], *machine.versions_in_use(model)):
         if flag := flag_against_sleep(record.needs.gpus, record.workers_min):
-            remedy = f"`idunno stop {model}` releases its cards" if record.needs.gpus else "deploy it without that"
+            remedy = "deploy it without that"
+            if record.needs.gpus:
+                remedy += f", or instead of sleep, free its cards with `idunno stop {model}` while it is not needed"
             raise Conflict(
                 f"{model} cannot sleep, because version {record.version} has `{flag}`, which keeps it loaded: {remedy}"
             )

@@ -333,10 +333,14 @@ def _configure(machine: MachineState, command: c.Configure, caller: Caller) -> D
     if machine.configs.of(command.model).volumes:
         check_one_process(command.model, WorkerCounts(command.workers_wanted, command.workers_min, command.workers_max))
     check_sleep_allows(machine, command.model, 0, command.workers_min, "this change")
-    effect = e.ModelChanged(command.model)
-    return machine.once(
-        command, command.model, caller, lambda: machine.emit_if(machine.registry.configure(command), effect)
-    )
+
+    def configure() -> Done:
+        done = machine.registry.configure(command)
+        if machine.configs.of(command.model).sleep_after:  # the version may have lost its minimum
+            configure_versions(machine, command.model)
+        return machine.emit_if(done, e.ModelChanged(command.model))
+
+    return machine.once(command, command.model, caller, configure)
 
 
 # -- stop and start --------------------------------------------------------------------------------
@@ -466,6 +470,7 @@ def _check_pinnable(machine: MachineState, model: str, version: int) -> None:
         raise NotFound(f"model {model} has no version {version}: it has {kept}")
     if record.configured.has_volume:
         raise Conflict(f"{model} has a volume, so only its serving version runs: name it without a version")
+    check_version_may_sleep(machine, model, version)
     if record is serving and record.before == NEVER_SERVED:  # the next deploy would replace it
         raise Conflict(f"version {version} of model {model} is {record.state}: wait until it is deployed")
 

@@ -4,6 +4,7 @@ import pytest
 
 from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
 from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
 from idunno.coordinator.state_machine.schema.records import NOT_CONFIGURED
 from idunno.models.hosted.access import NO_ACCESS
 from idunno.models.hosted.config import timeout_seconds
@@ -13,6 +14,7 @@ from tests.unit.features.config.support import change, refused, serving, team
 from tests.unit.features.secrets.versions import deploy
 
 STOP, START = c.SetStopped("m", True), c.SetStopped("m", False, (N2,))
+PIN_FIRST = c.SetApplication(ApplicationRecord("app", (StageRecord((VariantRecord("m", 1),)),)))
 
 
 @pytest.fixture
@@ -54,7 +56,8 @@ def test_sleep_and_a_minimum_of_workers_exclude_each_other_in_any_order(world):
     assert refused(world, change(sleep_after=60)) is Conflict
     deploy(world, NO_ACCESS)
     world.do(change(sleep_after=60))
-    assert world.machine.registry.version("m", 1).configured.sleep_after == 0  # an application may pin it
+    assert world.machine.registry.version("m", 1).configured.sleep_after == 0
+    assert refused(world, PIN_FIRST) is Conflict
     assert refused(world, change(min_workers=1)) is InvalidArgument
     assert refused(world, set_minimum(2, 1)) is Conflict
     assert refused(world, c.Rollback("m", 0, (N1,))) is Conflict
@@ -108,3 +111,20 @@ def test_a_rollout_must_be_set_up_first(world, percent):
     assert refused(world, STOP) is Conflict
     world.do(c.ReportWorker("m", version, N1), SYSTEM)
     assert world.do(STOP).changed
+
+
+def test_a_failed_version_with_a_minimum_excludes_sleep_since_a_load_revives_it():
+    world = team(World.newest())
+    deploy(world, NO_ACCESS, ready=False)
+    world.do(set_minimum(1, 1))
+    world.do(c.ReportWorker("m", 1, N1, "broken", is_final=True), SYSTEM)
+    assert refused(world, change(sleep_after=60)) is Conflict
+
+
+@pytest.mark.parametrize("removal", [change(volumes=("data",)), set_minimum(1, 0)])
+def test_an_old_version_sleeps_once_it_has_lost_its_minimum(world, removal):
+    world.do(set_minimum(1, 2))
+    deploy(world, NO_ACCESS)
+    world.do(change(sleep_after=60))
+    world.do(removal)
+    assert world.machine.registry.version("m", 1).configured.sleep_after == 60
