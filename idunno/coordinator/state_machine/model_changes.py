@@ -211,13 +211,17 @@ def _give_up_volume(machine: MachineState, command: c.Undeploy) -> None:
 
 def _set_loaded(machine: MachineState, command: c.SetLoaded, caller: Caller) -> Done:
     def set_loaded() -> Done:
-        for node in command.assign:
-            machine.roster.node(node)
-        done = machine.registry.set_loaded(command, caller.actor.name, machine.roster.name, machine.now_ms)
-        confine_to_holder(machine, command.model)
-        return machine.emit_if(done, e.ModelChanged(command.model))
+        return machine.emit_if(_load_or_unload(machine, command, caller.actor.name), e.ModelChanged(command.model))
 
     return machine.once(command, command.model, caller, set_loaded)
+
+
+def _load_or_unload(machine: MachineState, command: c.SetLoaded, user: str) -> Done:
+    for node in command.assign:
+        machine.roster.node(node)
+    done = machine.registry.set_loaded(command, user, machine.roster.name, machine.now_ms)
+    confine_to_holder(machine, command.model)
+    return done
 
 
 def _update_references(machine: MachineState, model: str, old: list[ModelRecord]) -> None:
@@ -354,7 +358,7 @@ def _set_stopped(machine: MachineState, command: c.SetStopped, caller: Caller) -
         if command.stopped:
             done = _stop(machine, command.model, caller.actor.name)
         else:
-            done = _start(machine, command.model, command.assign)
+            done = _start(machine, command.model, command.assign, caller.actor.name)
         return machine.emit_if(done, e.ModelChanged(command.model))
 
     return machine.once(command, command.model, caller, set_stopped)
@@ -366,7 +370,7 @@ def _stop(machine: MachineState, model: str, user: str) -> Done:
     _check_no_deploy(machine, model)
     check_no_replacement(machine.volumes.find(model))
     for record in machine.registry.versions(model):
-        _reset(machine, record, stopped_by=user)
+        _store_without_workers(machine, _as_stopped(record, user))
     machine.registry.set_replicas(model, ())
     return Done()
 
@@ -385,15 +389,16 @@ def _check_no_deploy(machine: MachineState, model: str) -> None:
         )
 
 
-def _start(machine: MachineState, model: str, nodes: tuple[NodeId, ...]) -> Done:
+def _start(machine: MachineState, model: str, nodes: tuple[NodeId, ...], user: str) -> Done:
     serving = machine.registry.get(model)
-    if not serving.unloaded_by:  # one that is only unloaded starts too
+    if not serving.unloaded_by:
         return Done(changed=False)
+    if not serving.configured.is_stopped:  # it is only unloaded, and its jobs may be using its workers
+        return _load_or_unload(machine, c.SetLoaded(model, True, nodes), user)
     for node in nodes:
         machine.roster.node(node)
     for record in machine.registry.versions(model):
-        if record.unloaded_by:
-            _reset(machine, record, stopped_by="")
+        _store_without_workers(machine, _as_started(record))
     if machine.registry.get(model).state != "failed":
         for node in nodes:
             machine.registry.assign(model, serving.version, node, machine.roster.name, machine.now_ms)
@@ -401,13 +406,20 @@ def _start(machine: MachineState, model: str, nodes: tuple[NodeId, ...]) -> Done
     return Done()
 
 
-def _reset(machine: MachineState, record: ModelRecord, *, stopped_by: str) -> None:
-    """Store the version without workers. `stopped_by`: "" for a start."""
-    configured = replace(record.configured, is_stopped=bool(stopped_by))
+def _as_stopped(record: ModelRecord, user: str) -> ModelRecord:
+    return replace(record, configured=replace(record.configured, is_stopped=True), unloaded_by=user)
+
+
+def _as_started(record: ModelRecord) -> ModelRecord:
+    configured = replace(record.configured, is_stopped=False)
     if configured == NOT_CONFIGURED:
         configured = NOT_CONFIGURED  # a snapshot omits only the default itself
-    new = replace(record, configured=configured, unloaded_by=stopped_by, workers=())
-    is_unproven = record.before == NEVER_SERVED or record is machine.registry.pending(record.model)
+    return replace(record, configured=configured, unloaded_by="")
+
+
+def _store_without_workers(machine: MachineState, record: ModelRecord) -> None:
+    pending, new = machine.registry.pending(record.model), replace(record, workers=())
+    is_unproven = record.before == NEVER_SERVED or (pending is not None and pending.version == record.version)
     if is_unproven and record.state == "failed":  # its deploy has reported that, so it must not serve later
         machine.registry.update(new)
     else:

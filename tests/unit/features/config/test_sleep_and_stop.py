@@ -128,3 +128,10 @@ def test_an_old_version_sleeps_once_it_has_lost_its_minimum(world, removal):
     world.do(change(sleep_after=60))
     world.do(removal)
     assert world.machine.registry.version("m", 1).configured.sleep_after == 60
+
+
+def test_the_start_of_a_model_that_is_only_unloaded_keeps_its_workers(world):
+    workers = serving(world).workers
+    world.do(c.SetLoaded("m", False, ()))
+    assert world.do(START).changed
+    assert (serving(world).state, serving(world).workers) == ("deployed", workers)
