@@ -3,13 +3,14 @@
 import pytest
 
 from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
+from idunno.coordinator.refounding import Founding, refound
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
 from idunno.coordinator.state_machine.schema.records import NOT_CONFIGURED
 from idunno.models.hosted.access import NO_ACCESS
 from idunno.models.hosted.config import timeout_seconds
 from idunno.node.services.status import unready_models
-from tests.support.state_machine import ADMIN, BOB, N1, N2, SYSTEM, World, machine_from, snapshot_of
+from tests.support.state_machine import ADMIN, BOB, N1, N2, SYSTEM, World, machine_from, node, snapshot_of
 from tests.unit.features.config.support import change, refused, serving, team
 from tests.unit.features.secrets.versions import deploy
 
@@ -135,3 +136,14 @@ def test_the_start_of_a_model_that_is_only_unloaded_keeps_its_workers(world):
     world.do(c.SetLoaded("m", False, ()))
     assert world.do(START).changed
     assert (serving(world).state, serving(world).workers) == ("deployed", workers)
+
+
+def test_a_cluster_that_is_restored_from_a_backup_keeps_the_sleep_and_the_stop(world):
+    world.do(change(sleep_after=60))
+    world.do(STOP)
+    machine = machine_from(snapshot_of(world.machine))
+    refound(machine, Founding("new", bytes(32), (node(9),), ()), world.now_ms, jobs_go_on=False)
+    restored = machine_from(snapshot_of(machine))
+    record = restored.registry.get("m")
+    assert restored.configs.of("m").sleep_after == record.configured.sleep_after == 60
+    assert (record.configured.is_stopped, record.unloaded_by, record.workers) == (True, "alice", ())
