@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from idunno.base.errors import Conflict, ModelFailed
+from idunno.base.errors import Conflict, ModelFailed, NotReady
 from idunno.client.connection.base import log
 from idunno.client.declarations.cluster_file import ModelEntry
 from idunno.client.declarations.steps import Change, Step
@@ -47,6 +47,8 @@ async def stop_steps(cluster: Client, name: str, entry: ModelEntry, *, is_stoppe
 async def _start(cluster: Client, name: str, *, precedes_deploy: bool) -> None:
     try:
         await cluster.start(name)
+    except NotReady as error:  # a later step may make room, or bring a version that fits
+        log.warning("warning: %s", error)
     except ModelFailed:
         if not precedes_deploy:
             raise

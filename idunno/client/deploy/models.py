@@ -284,8 +284,8 @@ class Models(Base):
     async def start(self, model: str) -> ModelInfo:
         """Start a model that was stopped, and wait until it serves. This is idempotent.
 
-        Raises NotFound, PermissionDenied, Conflict (no node or GPU is free for it, so it stays
-        stopped), ModelFailed, DeadlineExceeded (it may still succeed).
+        Raises NotFound, PermissionDenied, NotReady (it is started, but waits for a node or a GPU),
+        ModelFailed, DeadlineExceeded (it may still succeed).
 
         >>> (await cluster.start("digits")).state
         """

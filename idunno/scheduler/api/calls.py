@@ -279,7 +279,8 @@ UNDEPLOY: Final = Method("model.undeploy", UndeployModel, Empty, Role.USER, know
 ROLLBACK: Final = Method("model.rollback", RollbackModel, ModelInfo, Role.USER, known_by="request")
 LOAD: Final = Method("model.load", LoadModel, ModelInfo, Role.USER, known_by="request")
 SET_STOPPED: Final = Method("model.set-stopped", StopModel, ModelInfo, Role.USER, known_by="request")
-"""It responds when the change is stored, and does not wait for the processes."""
+"""It responds when the change is stored, and does not wait for the processes. NotReady: the model
+is started, but has no room yet."""
 VERSIONS: Final = Method("model.versions", ByModel, Versions, Role.READER)
 PREDICT: Final = Method("model.predict", PredictFile, Prediction, Role.USER, provisional=True)
 PREDICT_WITH_OPTIONS: Final = Method("model.predict-with-options", PredictFile, Prediction, Role.USER, provisional=True)

@@ -17,6 +17,7 @@ from idunno.base.errors import (
     InvalidArgument,
     NotFound,
     NotLeader,
+    NotReady,
     PermissionDenied,
     Unconfirmed,
 )
@@ -333,11 +334,17 @@ class ModelCalls(Handlers):
         record = machine.registry.get(request.model)
         machine.roster.require_version(SINCE[SetStopped], "stopping or starting a model")
         assign: tuple[NodeId, ...] = ()
-        if record.unloaded_by and not request.stopped:
-            await self._check_fit(request.model, f"{request.model} is not started", record, timeout_s)
-            assign = self._first_workers(record, deployer_of(record))
+        obstacle = ""
+        if not request.stopped and record.state != "deployed":
+            try:
+                await self._check_fit(request.model, f"{request.model} is started, but waits", record, timeout_s)
+                assign = self._first_workers(record, deployer_of(record))
+            except Conflict as error:  # the stop ends all the same, or no version that fits could be deployed
+                obstacle = str(error)
         command = SetStopped(request.model, request.stopped, assign)
         await self._cluster.propose(command, actor=call.actor, request=request.request, timeout_s=timeout_s)
+        if obstacle:
+            raise NotReady(obstacle)
         return model_info(machine, machine.registry.get(request.model))
 
     async def versions(self, call: Call[ByModel]) -> Versions:

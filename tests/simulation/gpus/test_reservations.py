@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from idunno.base.errors import Conflict, IdunnoError, NotReady
+from idunno.base.errors import IdunnoError, NotReady
 from idunno.client.deploy.models import Models
 from idunno.client.serving.predictions import Predictions
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
@@ -479,12 +479,31 @@ def test_a_job_waits_through_a_stop_and_a_new_leader(needs) -> None:
         assert not site.state.registry.get("model").workers
 
         if needs is WHOLE:
-            with pytest.raises(Conflict):
-                await switch(site, "start", "model")
+            for _ in range(2):
+                with pytest.raises(NotReady):
+                    await switch(site, "start", "model")
+            assert not site.state.registry.is_stopped("model")
+            await asyncio.sleep(10)
+            assert (site.versions("model"), site.versions("other")) == ([], [1])
             await switch(site, "stop", "other")
         assert (await switch(site, "start", "model")).state == "deployed"
         assert await site.user.inside(partial(site.predict, "model")) == 1
         await running
         assert (jobs[job].info.state, jobs[job].info.errors) == ("success", 0)
+
+    site.run(story)
+
+
+def test_a_stopped_model_whose_card_is_taken_can_get_a_version_without_one() -> None:
+    site = Site("no room", 1)
+
+    async def story() -> None:
+        assert await site.deploy("model")
+        await switch(site, "stop", "model")
+        assert await site.deploy("other")
+        with pytest.raises(NotReady):
+            await switch(site, "start", "model")
+        assert await site.deploy("model", b"second", needs=StatedNeeds(device="cpu"))
+        assert await site.user.inside(partial(site.predict, "model")) == 2
 
     site.run(story)
