@@ -74,7 +74,7 @@ async def steps_to(
             told=told,
         )
         deploys = any(change.is_deploy for change in changes)
-        around = await stop_steps(cluster, name, entry, is_stopped=is_stopped, deploys=deploys)
+        around = await stop_steps(cluster, name, entry, changes, is_stopped=is_stopped)
         config, sleep = split_off_sleep(cluster, name, entry.config, stored)
         steps = [*around.first, *steps]
         if step := await config_step(cluster, name, config, stored, precedes_deploy=deploys):

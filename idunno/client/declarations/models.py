@@ -201,9 +201,8 @@ def _steps_without_deploy(
     steps = _settings_steps(cluster, entry, stored) if verdict.may_configure else []
     if verdict.ends_rollout:
         what = f"version {history.coming} is rolled back, because {entry.path} is no longer that model"
-        steps.append(
-            Step(Change("change", "model", name, what), partial(cluster.rollback, name, stored.settings.version))
-        )
+        rollback = partial(cluster.rollback, name, stored.settings.version)
+        steps.append(Step(Change("change", "model", name, what), rollback, is_rollback=True))
     return steps
 
 

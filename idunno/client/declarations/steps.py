@@ -25,6 +25,7 @@ class Step(NamedTuple):
     change: Change
     do: Callable[[], Awaitable[object]]
     is_deploy: bool = False
+    is_rollback: bool = False
 
 
 def differences(before: Mapping[str, Any], after: Mapping[str, Any]) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -19,7 +20,7 @@ class StopSteps(NamedTuple):
     """A stop or a start, by its place among the other steps."""
 
     first: tuple[Step, ...] = ()  # of the whole file, since another model may need its GPUs
-    before: tuple[Step, ...] = ()  # the model's deploy
+    before: tuple[Step, ...] = ()  # the model's own steps
     after: tuple[Step, ...] = ()
 
 
@@ -27,11 +28,15 @@ def stays_stopped(entry: ModelEntry, is_stopped: bool) -> bool:
     return is_stopped and entry.stopped is not False
 
 
-async def stop_steps(cluster: Client, name: str, entry: ModelEntry, *, is_stopped: bool, deploys: bool) -> StopSteps:
-    """`deploys`: the file gives it a new version. Raises Conflict, Incompatible."""
-    if deploys and stays_stopped(entry, is_stopped):
+async def stop_steps(
+    cluster: Client, name: str, entry: ModelEntry, changes: Sequence[Step], *, is_stopped: bool
+) -> StopSteps:
+    """`changes`: the model's own steps. Raises Conflict, Incompatible."""
+    deploys = any(step.is_deploy for step in changes)
+    changes_versions = deploys or any(step.is_rollback for step in changes)
+    if changes_versions and stays_stopped(entry, is_stopped):
         raise Conflict(
-            f"{name} is stopped, so it cannot get the file's new version: "
+            f"{name} is stopped, so the file cannot change its versions: "
             f"write `stopped = false`, or first run `idunno start {name}`"
         )
     if entry.stopped in (None, is_stopped):
@@ -41,7 +46,7 @@ async def stop_steps(cluster: Client, name: str, entry: ModelEntry, *, is_stoppe
         return StopSteps(before=(Step(Change("change", "model", name, "stopped = false"), start),))
     await cluster._check_upgraded(STOP_SINCE, "a file with a stopped model")
     stop = Step(Change("change", "model", name, "stopped = true"), partial(cluster.stop, name))
-    return StopSteps(after=(stop,)) if deploys else StopSteps(first=(stop,))
+    return StopSteps(after=(stop,)) if changes_versions else StopSteps(first=(stop,))
 
 
 async def _start(cluster: Client, name: str, *, precedes_deploy: bool) -> None:
