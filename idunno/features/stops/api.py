@@ -12,6 +12,7 @@ from idunno.wire.calls import Method, Role
 class AskStops(msgspec.Struct, frozen=True):
     model: str  # "": all
     within_s: float  # the age of the oldest kill to report
+    is_confirmed: bool = False  # each node first catches up with the log
 
 
 class KilledProcess(msgspec.Struct, frozen=True):
@@ -29,6 +30,8 @@ class StopReport(msgspec.Struct, frozen=True):
     killed: list[KilledProcess] = []
     draining: int = 0  # processes that are about to get their signal
     signalled: int = 0
+    silent: list[str] = []  # the nodes that are alive, but have sent no report
+    down: list[str] = []  # those that have failed, and may only be cut off
 
 
 STOPS: Final = Method("model.stops", AskStops, StopReport, Role.USER)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import math
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Final
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed
 from idunno.base.tasks import abandon
+from idunno.base.text import some_of
 from idunno.client.connection.base import Base, Deadline, log
 from idunno.features.stops.api import STOPS, AskStops, KilledProcess, StopReport
 from idunno.models.hosted.stopping import STOP_TIMEOUT_MAX_S
@@ -44,11 +44,11 @@ async def awaiting_exits(
     client: Base, model: str, warn: Callable[[str], None], deadline: Deadline
 ) -> AsyncIterator[None]:
     """As `reporting_kills`, for a change that stops all its processes. It also waits for their
-    drains. Raises DeadlineExceeded."""
+    drains, and for each living node to confirm the exits. Raises DeadlineExceeded."""
     watch = _Watch(client, model, warn, deadline)
     yield
-    if not await watch.await_stops(drain_s=math.inf):
-        raise DeadlineExceeded(f"{model} is stopped, but not all its processes have exited yet: run this again to wait")
+    if down := (await watch.await_exits()).down:
+        warn(f"warning: {model} may still run on {some_of(down)}, which cannot be reached: see `idunno members`")
 
 
 class _Watch:
@@ -65,25 +65,38 @@ class _Watch:
             await asyncio.sleep(FOLLOW_S)
             await self.check()
 
-    async def await_stops(self, drain_s: float = DRAIN_S) -> bool:
-        """Returns whether all are over."""
+    async def await_stops(self) -> None:
         began_s = self._now_s()
         while True:
             report, waited_s = await self.check(), self._now_s() - began_s
-            if not (report.signalled or report.draining):
-                return True
-            limit_s = STOP_TIMEOUT_MAX_S + drain_s if report.signalled else drain_s
-            if waited_s >= limit_s or self._deadline.remaining_s <= 0:
-                return False
-            await asyncio.sleep(min(POLL_S + waited_s / 10, FOLLOW_S))
+            limit_s = STOP_TIMEOUT_MAX_S + DRAIN_S if report.signalled else DRAIN_S
+            if not (report.signalled or report.draining) or waited_s >= limit_s or self._deadline.remaining_s <= 0:
+                return
+            await asyncio.sleep(_pause_s(waited_s))
+
+    async def await_exits(self) -> StopReport:
+        """Returns the report that has confirmed them. Raises DeadlineExceeded."""
+        while True:
+            try:
+                report = await self._ask(is_confirmed=True)
+                if not (why := _why_unconfirmed(report)):
+                    return report
+            except IdunnoError as error:
+                why = f"it is not known whether its processes have exited ({error})"
+            if self._deadline.remaining_s <= 0:
+                raise DeadlineExceeded(f"{self._model} is stopped, but {why}: run this again to wait")
+            await asyncio.sleep(_pause_s(self._now_s() - self._began_s))
 
     async def check(self) -> StopReport:
-        request = AskStops(self._model, self._now_s() - self._began_s)
         try:
-            report = await self._client.session.call(STOPS, request, timeout_s=ASK_S)
+            return await self._ask(is_confirmed=False)
         except IdunnoError as error:  # the command goes on; a node of an earlier release has no such report
             log.debug("the stops of processes are not known: %s", error)
             return StopReport()
+
+    async def _ask(self, *, is_confirmed: bool) -> StopReport:
+        request = AskStops(self._model, self._now_s() - self._began_s, is_confirmed)
+        report = await self._client.session.call(STOPS, request, timeout_s=ASK_S)
         if report.draining or report.signalled:
             self._deadline.renew_default()
         for killed in report.killed:
@@ -91,6 +104,16 @@ class _Watch:
                 self._reported.add(killed)
                 self._warn(_in_words(killed))
         return report
+
+
+def _pause_s(waited_s: float) -> float:
+    return min(POLL_S + waited_s / 10, FOLLOW_S)
+
+
+def _why_unconfirmed(report: StopReport) -> str:
+    if report.draining or report.signalled:
+        return "not all its processes have exited yet"
+    return f"{some_of(report.silent)} did not confirm that its processes have exited" if report.silent else ""
 
 
 def _in_words(killed: KilledProcess) -> str:

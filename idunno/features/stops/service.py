@@ -10,7 +10,7 @@ from idunno.coordinator.state_machine.permissions import owns
 from idunno.coordinator.state_machine.schema.effects import Effect, ModelChanged
 from idunno.features.stops.api import STOPS, AskStops, KilledProcess, StopReport
 from idunno.node.system.context import NodeContext
-from idunno.wire.calls import Call, Method, Role
+from idunno.wire.calls import Call, Method, Role, left_s
 from idunno.worker.stopping.stops import ProcessStop
 
 OWN_STOPS: Final = Method("model.own-stops", AskStops, StopReport, Role.NODE)
@@ -31,6 +31,8 @@ class StopService:
                 stop.setting_s = self._stops.setting_of(effect.model)
 
     async def _own_report(self, call: Call[AskStops]) -> StopReport:
+        if call.request.is_confirmed:
+            await self._node.cluster.read(left_s(call))
         model, since_s = call.request.model, asyncio.get_running_loop().time() - call.request.within_s
         killed = [
             KilledProcess(one.model, one.version, self._node.name, one.pid, one.reason, one.has_volume)
@@ -48,9 +50,8 @@ class StopService:
         return "draining" if is_about_to_drain else stop.phase
 
     async def _gather(self, call: Call[AskStops]) -> StopReport:
-        """Nodes that are down or of an earlier release are left out."""
         nodes = [member.node for member in self._node.members() if member.is_alive]
-        sent, _ = await self._node.call_all(nodes, OWN_STOPS, call.request, timeout_s=ASK_S)
+        sent, errors = await self._node.call_all(nodes, OWN_STOPS, call.request, timeout_s=ASK_S)
         reports, machine = sent.values(), self._node.machine
         killed = [
             one
@@ -58,4 +59,11 @@ class StopService:
             for one in report.killed
             if machine.registry.find(one.model) is None or owns(machine, call.actor, one.model)
         ]
-        return StopReport(killed, sum(one.draining for one in reports), sum(one.signalled for one in reports))
+        not_asked = (one for one in machine.roster.nodes() if one.node not in nodes)
+        return StopReport(
+            killed,
+            draining=sum(one.draining for one in reports),
+            signalled=sum(one.signalled for one in reports),
+            silent=sorted(map(machine.roster.name, errors)),
+            down=sorted(one.name for one in not_asked if one.presence != "stopped"),
+        )
