@@ -18,7 +18,7 @@ from idunno.client.serving.applications import applications_calling
 from idunno.client.serving.model_files import new_owner_in_words, owner_of
 from idunno.features.config.client import config_of, stored_config
 from idunno.features.streams.api import STREAMS
-from idunno.features.volumes.client import copy_last_writes, volumes_of
+from idunno.features.volumes.client import await_last_copy, volumes_of
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.hosted.stopping import STOP_SINCE
@@ -278,7 +278,7 @@ class Models(Base):
         await warn_of_changed_files(self, model, warn)
         async with awaiting_exits(self, model, warn, self._deadline(DEPLOY_S)):
             info = await self._change_routes(SET_STOPPED, StopModel(model, True, new_request()))
-        await copy_last_writes(self, model, warn)
+        await await_last_copy(self, model, warn)
         return info
 
     async def start(self, model: str) -> ModelInfo:

@@ -38,6 +38,7 @@ COPY_S: Final = 180.0
 FIRST_COPY_S: Final = 30.0
 """After the volume is opened, and after a copy has failed once."""
 CHECK_S: Final = 5.0
+EXIT_CHECK_S: Final = 0.25
 ROLLOUT_COPY_S: Final = 300.0
 """A rollout goes on without its copy if that fails, or takes longer until the app's stop."""
 MISSING: Final = "this node's disk lacks the folder of its volume: see `idunno docs volumes`"
@@ -58,6 +59,8 @@ class HeldVolume:
         last = holding.record.replacement
         self._claimant = last.version if last and self.is_rollout(last.version) else 0  # as in rule 1
         self._copied_starts = -1  # the processes of which all writes are in a copy
+        self._stop_needs_copy = asyncio.Event()
+        self._starts_at_stop = -1  # so that each stop sets that event once
         self._tasks = Tasks()
         self._tasks.begin(self._follow_record(), f"volume {holding.model}")
         self._tasks.begin(self._copy_for_ever(), f"copies of volume {holding.model}")
@@ -142,6 +145,7 @@ class HeldVolume:
                     await self._copies.release()
                 elif self._is_open:
                     await self._replace_files()
+                    self._note_stop()
             except IdunnoError as error:
                 self._on_error(error)
             with suppress(IdunnoError):  # it is repeated
@@ -207,10 +211,25 @@ class HeldVolume:
         finally:
             self.changed.set()
 
+    def _is_stopped(self) -> bool:
+        return self.holding.machine.registry.is_stopped(self.holding.model)
+
+    def _note_stop(self) -> None:
+        if self._is_stopped() and self._starts_at_stop != self.writer.starts:
+            self._starts_at_stop = self.writer.starts
+            self._stop_needs_copy.set()
+
+    async def _until_copy_is_due(self, pause_s: float) -> None:
+        """The last writes of a stopped app are copied at its exit: the node may be off next."""
+        if await is_set_within(self._stop_needs_copy, pause_s):
+            self._stop_needs_copy.clear()
+            while self._is_stopped() and (self.writer.running or self.writer.is_loading):  # noqa: ASYNC110
+                await asyncio.sleep(EXIT_CHECK_S)
+
     async def _copy_for_ever(self) -> None:
         pause_s = FIRST_COPY_S
         while True:
-            await asyncio.sleep(pause_s)
+            await self._until_copy_is_due(pause_s)
             if not self._is_open or (self._copied_starts == self.writer.starts and not self._error):
                 continue
             ended, had_error = self.writer.starts - bool(self.writer.running), bool(self._error)

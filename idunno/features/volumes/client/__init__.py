@@ -22,8 +22,9 @@ async def volumes_of(client: Base, model: str = "") -> list[VolumeInfo]:
             return found
 
 
-async def copy_last_writes(client: Base, model: str, warn: Callable[[str], None]) -> None:
-    """After a stop. The holder would copy them only minutes later, and may be switched off next."""
+async def await_last_copy(client: Base, model: str, warn: Callable[[str], None]) -> None:
+    """Wait for the copy that the holder makes after a stop. It makes one at a time, and none of
+    unchanged files, so asking for a fresh copy adds no second one."""
     try:
         if await volumes_of(client, model):
             await client._call(GET_COPY, ByCopy(model), client._deadline(TRANSFER_S))
