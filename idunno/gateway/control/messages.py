@@ -331,6 +331,8 @@ class Wake(msgspec.Struct, frozen=True, tag="wake"):
     version: int
     holders: tuple[str, ...]
     timeout_s: float  # for each holder
+    doubted: tuple[str, ...] = ()
+    """The holders that have refused their last batch, or are silent."""
 
 
 class Demands(msgspec.Struct, frozen=True, tag="demands"):

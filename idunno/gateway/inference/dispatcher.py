@@ -183,6 +183,7 @@ class Dispatcher:
             return
         channel = LocalChannel(number, key, packets, self)
         pool.channels[number] = channel
+        pool.replicas.woken = ""  # or it would outlast the next sleep
         self._loop.add_reader(channel.fileno(), channel.on_readable)
         self._announce_processes()
         self.on_idle(channel)
@@ -504,11 +505,9 @@ class Dispatcher:
         for key, pool in list(self._pools.items()):
             if pool.channels and len(pool.idle) == len(pool.channels) and not (pool.queue or pool.busy_remote):
                 continue
-            pool.check_wake()
             # The reason for a refusal must reach the client before its own timeout.
             is_refused = pool.replicas.refusal is not None and not pool.channels
-            for request in pool.queue.expired(now + SWEEP_S if is_refused else now):
-                pool.time_out(request, "in the queue of")
+            pool.expire_queued(now + SWEEP_S if is_refused else now)
             self._retry_stuck(pool)
             if pool.queue:
                 self._flush(pool)  # a local process may hang while a remote one is idle

@@ -32,7 +32,7 @@ from idunno.gateway.inference.core.request import (
     PackedRows,
     RequestTimedOut,
 )
-from idunno.gateway.inference.core.waking import Waking
+from idunno.gateway.inference.core.waking import REFUSED_S, Waking
 from idunno.gateway.inference.core.web_calls import WebStepRequest
 from idunno.ipc.inference import Cost, Offer
 from idunno.wire.calls import MARGIN_S
@@ -89,21 +89,27 @@ class ReplicaPool:
     def on_woken(self, woken: Woken) -> None:
         self._waking.end(self._owner.clock())
         if woken.node:
-            self.replicas.woken = woken.node if woken.node in self.replicas.by_node else ""
+            if self.is_asleep and woken.node in self.replicas.by_node:  # else a channel or a link tells more
+                self.replicas.woken = woken.node
             self.replicas.refusal = None
         elif self.is_asleep:
             self.replicas.refusal = NotReady(woken.reason)
-            if woken.has_failed:
-                for request in self.queue.clear():
+            for request in self.queue.prune():
+                if woken.has_failed or request.wake_waited_s > REFUSED_S:
                     self._fail_asleep(request, f": {woken.reason}")
 
-    def check_wake(self) -> None:
-        """Call this before looking for expired requests."""
-        if self._waking.is_pending and (route := self.route) is not None:
-            self._waking.postpone(self._owner.clock())
-            why = self.replicas.refusal or "it is still being loaded"
-            for request in self._waking.overdue(route.wake_s):
-                self._fail_asleep(request, f" within {route.wake_s:.0f} s: {why}")
+    def expire_queued(self, due: float) -> None:
+        """Fail the queued requests whose deadline is not after `due`. A wake moves it first."""
+        if not self._waking.is_pending or self.route is None:
+            for request in self.queue.expired(due):
+                self.time_out(request, "in the queue of")
+            return
+        why = self.replicas.refusal or "it is still being loaded"
+        for request in self._waking.postpone(self._owner.clock(), due, self.route.wake_s):
+            if request.deadline <= due:
+                self.time_out(request, "in the queue of")
+            else:
+                self._fail_asleep(request, f" within {self.route.wake_s:.0f} s: {why}")
 
     def busy_channels(self) -> Iterator[Channel]:
         yield from (channel for channel in self.channels.values() if channel.in_flight)
@@ -248,10 +254,11 @@ class ReplicaPool:
     def _wake_if_asleep(self) -> None:
         now, route = self._owner.clock(), self.route
         if route is None or not self.is_asleep:
-            if self._waking.is_pending:  # the process is known before the node has responded
-                self._waking.end(now)
-        elif self._waking.begin(now):
-            self._link.wake(Wake(*self.key, route.holders, route.wake_s))
+            self._waking.end(now)  # the process may be known before the node has responded
+        elif self._waking.ask_if_due(now):
+            if not self._waking.is_repeated:  # an earlier refusal is not what these requests wait for
+                self.replicas.refusal = None
+            self._link.wake(Wake(*self.key, route.holders, route.wake_s, self.replicas.doubted(now)))
 
     def _fail_asleep(self, request: InferenceRequest, how: str) -> None:
         model = self.key[0]

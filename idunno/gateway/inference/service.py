@@ -330,7 +330,7 @@ class ClientRequest(InferenceRequest):
         self.model, self.content, self.version, self.values = endpoint.route.model, content, version, values
         self.client, self.deadline = client, now + endpoint.deadline_s
         self.failed_attempts, self.load_began, self.finished, self.trip = 0, 0.0, False, None
-        self.has_own_deadline, self.wake_s, self.postponed_until = False, 0.0, now
+        self.has_own_deadline, self.wake_waited_s, self.postponed_until = False, 0.0, now
 
     # -- what a transport implements ---------------------------------------------------------------
 
@@ -547,7 +547,7 @@ class ClientRequest(InferenceRequest):
                 self._report_failure(version, status, error)
         entry = (
             order, self.model, version, self.caller, status, error, rows,
-            self.began, self.started - self.wake_s, self.trip, now, self.service.clock(), self.number, target,
+            self.began, self.started - self.wake_waited_s, self.trip, now, self.service.clock(), self.number, target,
         )  # fmt: skip
         entries.append(entry)
         if self.traceparent:

@@ -50,6 +50,13 @@ class Subqueue:
     def batch_rows(self) -> int:
         return 1 if self.key[1] == ALONE else min(BATCH_ROWS, self.sizer.rows(BATCH_S))
 
+    def prune(self) -> None:
+        for client in [client for client, waiting in self.clients.items() if not all(map(_is_wanted, waiting))]:
+            if kept := deque(filter(_is_wanted, self.clients[client])):
+                self.clients[client] = kept
+            else:
+                del self.clients[client]
+
 
 class Queue:
     def __init__(self) -> None:
@@ -110,12 +117,21 @@ class Queue:
         """The number of queued requests. Each part of a split request counts."""
         return sum(one.count for one in self._all_requests() if not one.finished)
 
-    def unfinished(self) -> list[InferenceRequest]:
-        return [one for one in self._all_requests() if not one.finished]
+    def prune(self) -> list[InferenceRequest]:
+        """Remove the requests for which nobody waits, and return the others. Call this while none
+        gets its turn, or they would keep their bodies and their room."""
+        every = list(self._all_requests())
+        wanted = list(filter(_is_wanted, every))
+        if len(wanted) < len(every):
+            self._retries = deque(filter(_is_wanted, self._retries))
+            for subqueue in self._subqueues.values():
+                subqueue.prune()
+            self.rows = sum(map(_rows, wanted))
+        return wanted
 
     def clear(self) -> list[InferenceRequest]:
         """Remove all requests, and return the unfinished ones."""
-        unfinished = self.unfinished()
+        unfinished = [one for one in self._all_requests() if not one.finished]
         for subqueue in self._subqueues.values():
             subqueue.clients.clear()
         self._retries.clear()
@@ -170,6 +186,10 @@ class Queue:
         for subqueue in self._subqueues.values():
             for waiting in subqueue.clients.values():
                 yield from waiting
+
+
+def _is_wanted(request: InferenceRequest) -> bool:
+    return not request.finished and (type(request) is not RequestPart or request.is_wanted)
 
 
 def _rows(request: InferenceRequest) -> int:

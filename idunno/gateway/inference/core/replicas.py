@@ -59,7 +59,7 @@ class Replicas:
         self.refusal: IdunnoError | None = None
         """Why the last relayed batch was refused, unless one has been served since."""
         self.woken = ""
-        """The node that a wake has found to have a process, until a link or a batch tells more."""
+        """The node where a wake has found a process, until a channel, link or batch tells more."""
 
     def update(self, holders: Iterable[str], announced: Mapping[str, tuple[int, int]]) -> None:
         """`announced`: how many processes each linked node has, and how many of them are stuck."""
@@ -83,6 +83,14 @@ class Replicas:
         """The other nodes that are neither absent nor have been silent."""
         return [node for node in self.by_node if node != self._me and self._suspects.get(node, 0.0) <= now]
 
+    def doubted(self, now: float) -> tuple[str, ...]:
+        """The nodes that have refused their last relayed batch, are absent or have been silent."""
+        return tuple(
+            node
+            for node, replica in self.by_node.items()
+            if replica.cold_since is not None or replica.stuck or self._suspects.get(node, 0.0) > now
+        )
+
     def choose(self, now: float, *, may_sleep: bool = False) -> Choice | None:
         """For a model that has no process on this node. None: the batch has to wait."""
         if linked := self.linked(now):
@@ -101,7 +109,8 @@ class Replicas:
     def is_overdue(self, choice: Choice, waited_s: float, peak: PeakLatency) -> bool:
         """Whether a relayed batch has waited so long that another node should get it."""
         usual_s = peak.measured_s + choice.replica.transit_s
-        if waited_s <= max(LOAD_STUCK_S if choice.wake else RELAY_STUCK_S, STUCK_FACTOR * usual_s):
+        causes_load = choice.wake or choice.replica.node == self.woken
+        if waited_s <= max(LOAD_STUCK_S if causes_load else RELAY_STUCK_S, STUCK_FACTOR * usual_s):
             return False
         return any(other is not choice.replica and not other.stuck for other in self.by_node.values())
 

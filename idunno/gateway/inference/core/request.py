@@ -168,7 +168,7 @@ class InferenceRequest:
 
     __slots__ = (
         *("client", "content", "deadline", "failed_attempts", "finished", "load_began", "model", "trip", "values"),
-        *("has_own_deadline", "postponed_until", "version", "wake_s"),
+        *("has_own_deadline", "postponed_until", "version", "wake_waited_s"),
     )
 
     pin: Pin | None = None
@@ -213,7 +213,7 @@ class InferenceRequest:
         # The backend owns the rest.
         self.failed_attempts = 0  # attempts in which the process died or was stuck
         self.load_began = 0.0  # when a node was first asked to load the model for it
-        self.wake_s = self.postponed_until = 0.0  # how long it has waited for wakes, and until when
+        self.wake_waited_s = self.postponed_until = 0.0  # its time in wakes, and the end of that
         self.finished = False  # done, failed or cancelled
         self.trip: RoundTrip | None = None  # the latest attempt
 
@@ -235,7 +235,7 @@ class InferenceRequest:
         since = max(since, self.postponed_until)
         if since < until:
             self.postponed_until = until
-            self.wake_s += until - since
+            self.wake_waited_s += until - since
             if not self.has_own_deadline:
                 self.deadline += until - since
             self.on_postponed(since, until)
@@ -245,7 +245,7 @@ class InferenceRequest:
 
     def is_waking(self, now: float) -> bool:
         """Whether it waits for a wake. If its client gives up then, the model has not failed."""
-        return self.wake_s > 0 and now - self.postponed_until < JUST_WAKING_S
+        return self.wake_waited_s > 0 and now - self.postponed_until < JUST_WAKING_S
 
     def done(self, outputs: Outputs) -> None:
         raise NotImplementedError

@@ -78,7 +78,7 @@ async def test_a_request_has_its_whole_timeout_after_the_wake(way):
     async with sleeper() as w:
         request = begin(w, way)
         await asyncio.sleep(100)
-        assert sent(w, Wake | Predict | Demands) == [Wake("m", 1, ("n2", "n3"), WAKE_S)]
+        assert set(sent(w, Wake | Predict | Demands)) == {Wake("m", 1, ("n2", "n3"), WAKE_S)}
         process = Process(w)
         await process.next_batch()
         assert w.service.clock() - request.started < 0.2
@@ -88,12 +88,75 @@ async def test_a_request_has_its_whole_timeout_after_the_wake(way):
         assert isinstance(request.outcome, DeadlineExceeded)
 
 
+@pytest.mark.parametrize("way", ["plain", "parts", "cache", "application", "call", "web"])
+async def test_a_request_whose_client_has_left_leaves_the_queue_during_the_wake(way):
+    async with sleeper() as w:
+        staying, leaving = new(w, content=Body(b"[2]")), begin(w, way)
+        w.service.submit(staying)
+        await asyncio.sleep(1)
+        leaving.cancel()
+        await asyncio.sleep(1)
+        assert w.dispatcher._pools["m", 1].queue.rows == 1
+        assert (await Process(w).next_batch())[1] == b"[2]"
+
+
+async def test_a_wake_is_sent_again_until_it_is_answered():
+    async with sleeper() as w:
+        begin(w, "plain")
+        await asyncio.sleep(1)
+        assert len(sent(w, Wake)) == 1
+        await asyncio.sleep(10)
+        assert 1 <= len(sent(w, Wake)) <= 5
+
+
+@pytest.mark.parametrize("is_answered_first", [False, True])
+async def test_the_request_after_the_next_sleep_wakes_at_once(is_answered_first):
+    async with sleeper() as w:
+        w.dispatcher.node = "n2"
+        request = begin(w, "plain")
+        await asyncio.sleep(0.01)
+        request.cancel()
+        if is_answered_first:
+            w.dispatcher.on_woken(Woken("m", 1, "n2"))
+        process = Process(w)
+        if not is_answered_first:
+            w.dispatcher.on_woken(Woken("m", 1, "n2"))
+        await asyncio.sleep(10)
+        assert w.dispatcher.close_if_idle(process.number)
+        sent(w, Wake)
+        begin(w, "plain")
+        await asyncio.sleep(0.01)
+        assert [type(one) for one in sent(w, Wake | Predict)] == [Wake]
+
+
+async def test_quick_refusals_are_repeated_ever_more_slowly():
+    async with sleeper() as w:
+        begin(w, "plain")
+        wakes = 0
+        for _ in range(200):
+            await asyncio.sleep(0.05)
+            if sent(w, Wake):
+                wakes += 1
+                w.dispatcher.on_woken(Woken("m", 1, reason="no room"))
+        assert 5 < wakes < 20
+
+
+async def test_slow_refusals_end_the_wait_long_before_a_load_would():
+    async with sleeper() as w:
+        w.dispatcher.change_routes([replace(ROUTE, wake_s=3_000)], [])
+        request = begin(w, "plain")
+        for _ in range(6):
+            await asyncio.sleep(30)
+            w.dispatcher.on_woken(Woken("m", 1, reason="no room"))
+        assert "no room" in str(request.outcome)
+
+
 async def test_requests_go_to_the_woken_node_and_wake_again_if_it_has_no_process():
     async with sleeper() as w:
         request = begin(w, "plain")
         for node in ("n2", "n3"):
             await asyncio.sleep(0.2)
-            assert len(sent(w, Wake)) == 1
+            assert [wake.doubted for wake in sent(w, Wake)] == [("n2",) if node == "n3" else ()]
             w.dispatcher.on_woken(Woken("m", 1, node))
             (batch,) = sent(w, Predict)
             assert (batch.to, batch.wake) == (node, False)
@@ -102,6 +165,18 @@ async def test_requests_go_to_the_woken_node_and_wake_again_if_it_has_no_process
         w.tell(Predicted(batch.id, encode(BatchResponse(decode_request(batch.batch).id, [1], 0.001))), b"7\n")
         await asyncio.sleep(0.1)
         assert json.loads(request.outcome.values[0]) == 7
+
+
+async def test_a_woken_node_is_doubted_when_it_hangs_but_not_for_a_slow_first_call():
+    async with sleeper() as w:
+        begin(w, "plain")
+        await asyncio.sleep(0.01)
+        sent(w, Wake)
+        w.dispatcher.on_woken(Woken("m", 1, "n2"))
+        await asyncio.sleep(2)
+        assert sent(w, Wake) == []
+        await asyncio.sleep(2)
+        assert [wake.doubted for wake in sent(w, Wake)] == [("n2",)]
 
 
 async def test_a_wake_that_never_ends_fails_its_requests_at_the_bound():
