@@ -22,6 +22,7 @@ from idunno.coordinator.state_machine.schema.records import ModelRecord, deploye
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.registry_state import reason_of, stopped_reason
 from idunno.gateway.inference.core.request import ModelRoute
+from idunno.ipc.patience import STRETCH_MAX
 from idunno.models.hosted.stopping import WORK_S, stop_timeout_s
 from idunno.models.results import column_labels
 from idunno.models.signature import Signature, rules_of, with_timeouts
@@ -30,8 +31,10 @@ from idunno.scheduler.state import gpu_room
 from idunno.scheduler.state.unconfined import is_trusted
 from idunno.scheduler.state.views import is_loading
 from idunno.sdfs.client.file_client import FileClient
+from idunno.worker.child.exchange import START_S
 from idunno.worker.hosting.channels import ProcessChannels
 from idunno.worker.hosting.loads import ROOM_S
+from idunno.worker.storage import cache
 from idunno.worker.storage.signatures import StoredSignature
 
 log = logging.getLogger("idunno.gateway")
@@ -169,12 +172,13 @@ class GatewayRoutes:
         return WORK_S + stop_timeout_s(setting_s, has_volume=record.configured.has_volume)
 
     def _wake_s(self, record: ModelRecord, signature: Signature | None) -> float:
-        """The time for the stop of its last process, for finding memory, and for its load."""
+        """The sum of the worker's own limits: on the stop of its last process, on finding memory
+        and room for its files, and on the start, imports and load of the next on a busy machine."""
         if not record.configured.sleep_after:
             return 0.0
         own_s = 0.0 if signature is None else signature.load_timeout_s
         load_s = self._machine.configs.of(record.model).load_timeout or own_s or LOAD_S
-        return self._stop_s(record) + ROOM_S + load_s
+        return self._stop_s(record) + ROOM_S + cache.ROOM_S + STRETCH_MAX * (START_S + LOAD_S + load_s)
 
     def _target_wake_s(self, target: str) -> float:
         if (record := self._machine.registry.find(target)) is None:

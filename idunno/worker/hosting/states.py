@@ -54,6 +54,8 @@ def wait_reason(state: str, key: Key, loader: ModelLoader, files: ModelFiles) ->
         return memory.why_not_beside_caller(key, now_ms) or f"it is waiting for memory, which is in use: {usage}"
     if state == "fetching" or (state == "waking" and not files.is_pinned):
         return "its files are being fetched"
+    if state == "closed":
+        return "its worker is stopping, or no longer holds it"
     if state == "restarting":
         return "its process died and is restarting"
     return "it could not be set up" if state == "failed" else "it is being loaded"

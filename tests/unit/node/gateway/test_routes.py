@@ -10,6 +10,7 @@ import pytest
 from idunno.base.errors import Unavailable
 from idunno.coordinator.state_machine.schema.configs import ConfigRecord, ConfigTable
 from idunno.coordinator.state_machine.schema.records import Configured
+from idunno.ipc.patience import STRETCH_MAX
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.signature import encode
 from idunno.node.gateway import routes as gateway_routes
@@ -57,5 +58,5 @@ def test_a_callers_route_has_the_wake_of_its_links_target() -> None:
     routes = GatewayRoutes(machine, ProcessChannels(), None, lambda model: None)
     route = routes.of("m")
     assert route.wake_s == 0
-    assert 1_000 < route.links_wake_s < 1_200
+    assert STRETCH_MAX * 1_000 < route.links_wake_s < STRETCH_MAX * 1_200
     assert routes.callers_of("db") == ["m"]
