@@ -19,7 +19,7 @@ pytestmark = pytest.mark.virtual_time
 async def warnings_after(reports):
     client, warnings = Mock(session=AsyncMock()), []
     client.session.call.side_effect = reports
-    async with awaiting_exits(client, "m", warnings.append, Deadline(30)):
+    async with awaiting_exits(client, "m", warnings.append, Deadline(30, 30)):
         pass
     return warnings
 
