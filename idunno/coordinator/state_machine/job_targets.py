@@ -8,7 +8,7 @@ from idunno.base.errors import Conflict, NotFound, NotReady
 from idunno.base.ids import APPLICATION_PREFIX, application_named
 from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.machine_state import MachineState
-from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
+from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord, variants
 from idunno.coordinator.state_machine.schema.records import JobRecord, ModelRecord, counts_of, has_one_process
 from idunno.jobs.pipeline import Pipeline, Step
 
@@ -115,3 +115,21 @@ def _version(machine: MachineState, application: ApplicationRecord, variant: Var
         raise NotFound(f"{variant.model} was undeployed, and another user has taken the name: see `idunno status`")
     serving = _serving(machine, variant.model)
     return variant.version or serving.version
+
+
+def models_called(machine: MachineState, name: str) -> set[str]:
+    """The models that a request for this application or model may wait for."""
+    application = machine.applications.find(name)
+    return {name} if application is None else {one.model for one in variants(application) if not one.shadow}
+
+
+def awaits_start(machine: MachineState, name: str) -> bool:
+    """Whether no request for this application or model can succeed until a model is started."""
+    is_stopped, application = machine.registry.is_stopped, machine.applications.find(name)
+    if application is None:
+        return is_stopped(name)
+    for stage in () if application.default else application.stages:
+        stopped = [is_stopped(one.model) for one in stage.variants if not one.shadow]
+        if any(stopped) and (all(stopped) or stage.mode == "join"):
+            return True
+    return False

@@ -21,10 +21,10 @@ from idunno.sdfs.client.file_client import source_of
 
 
 async def submit_request(
-    cluster: Jobs, job: str, name: str, content: bytes, kind: str, options: bytes = b""
+    cluster: Jobs, job: str, name: str, content: bytes, kind: str, options: bytes = b"", *, is_awaited: bool = False
 ) -> JobInfo:
     """Create the job, or find the existing one. Raises Conflict if it has another input or
-    other options."""
+    other options, and NotReady if it `is_awaited` and its model is stopped."""
     digest = await asyncio.to_thread(lambda: blake3(content).hexdigest(16))
     files, version = cluster.file_client, 0
     try:
@@ -33,7 +33,7 @@ async def submit_request(
     except Conflict:
         await cluster.job(job)  # it is submitted already, so its input is closed
     try:
-        request = DurableRequest(job, name, version, kind, digest, options)
+        request = DurableRequest(job, name, version, kind, digest, options, is_awaited)
         method = SUBMIT_REQUEST_WITH_OPTIONS if options else SUBMIT_REQUEST
         return await cluster.session.call(method, request, timeout_s=REQUEST_S)
     except IdunnoError as error:

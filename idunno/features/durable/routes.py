@@ -87,9 +87,11 @@ class DurableRoutes:
         body, user = inference.content, await self._clients.access.authenticate(request)
         assert isinstance(body, Body)
         async with self._clients.cluster_of(user) as cluster:
-            job = job_id(user.name, request)
-            info = await submit_request(cluster, job, inference.model, body.content, body.kind, body.options)
-            if prefers_async(request):
+            job, is_awaited = job_id(user.name, request), not prefers_async(request)
+            info = await submit_request(
+                cluster, job, inference.model, body.content, body.kind, body.options, is_awaited=is_awaited
+            )
+            if not is_awaited:
                 headers = location(info.job) + b"preference-applied: respond-async\r\n"
                 return request.respond_json(_state(info), 202, headers=headers)
             try:

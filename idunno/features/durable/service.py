@@ -5,6 +5,8 @@
 # Rule 2: the ledger holds all state. A new leader repeats the requests that have no response there,
 #         and the ledger accepts only the first response.
 # Rule 3: an unavailable model delays only its own requests.
+# Rule 4: a stop fails no request. Its time to wait begins again at the start, and under a new
+#         leader, which does not know when that was.
 from __future__ import annotations
 
 import asyncio
@@ -15,11 +17,13 @@ import msgspec
 
 from idunno.base.disk import Buffer
 from idunno.base.errors import DeadlineExceeded, IdunnoError, NotFound, TooLarge
+from idunno.base.ids import Index
 from idunno.base.latency import Timing
 from idunno.base.tasks import Tasks
+from idunno.coordinator.state_machine.job_targets import awaits_start, models_called
 from idunno.coordinator.state_machine.schema import applications
 from idunno.coordinator.state_machine.schema.commands import CompleteTask
-from idunno.coordinator.state_machine.schema.effects import JobChanged
+from idunno.coordinator.state_machine.schema.effects import ApplicationChanged, Effect, JobChanged, ModelChanged
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Block, JobRecord
 from idunno.gateway.inference.core.request import DEADLINE_S
@@ -51,23 +55,55 @@ class DurableRequests:
         self._node, self._local = node, local
         self._tasks, self._is_leader, self._is_stopped = Tasks(), False, False
         self._in_flight: dict[str, int] = {}  # jobs, and the bytes of their inputs
+        self._leads_since_ms = 0
+        self._stopped_models: set[str] = set()
+        self._started_ms: dict[str, int] = {}  # by model, under this leader
         node.applier.subscribe(lambda index, effect: self._start_pending(), JobChanged)
+        node.applier.subscribe(lambda index, effect: self._start_pending(), ApplicationChanged)
+        node.applier.subscribe(self._follow_stops, ModelChanged)
 
     def role_changed(self, is_leader: bool) -> None:
         self._is_leader = is_leader and not self._is_stopped
         if not is_leader:
             self._tasks.cancel()
+        self._leads_since_ms, self._started_ms = self._now_ms(), {}
+        self._stopped_models = {one.model for one in self._node.machine.registry.each() if one.configured.is_stopped}
         self._start_pending()
 
     async def stop(self) -> None:
         self._is_leader, self._is_stopped = False, True
         await self._tasks.end()
 
+    def _now_ms(self) -> int:
+        return max(self._node.machine.now_ms, self._node.now_ms())
+
+    def _follow_stops(self, index: Index, effect: Effect) -> None:
+        if not (self._is_leader and isinstance(effect, ModelChanged)):
+            return
+        if self._node.machine.registry.is_stopped(effect.model):
+            self._stopped_models.add(effect.model)
+        elif effect.model in self._stopped_models:
+            self._stopped_models.remove(effect.model)
+            self._started_ms[effect.model] = self._now_ms()
+            self._start_pending()
+
+    def _awaits_start(self, job: JobRecord) -> bool:
+        return bool(self._stopped_models) and awaits_start(self._node.machine, job.model)
+
+    def _has_waited_too_long(self, job: JobRecord) -> bool:
+        models = models_called(self._node.machine, job.model)
+        if models & self._stopped_models:
+            return False
+        began_ms = max(job.submitted_ms, self._leads_since_ms, *(self._started_ms.get(one, 0) for one in models))
+        return began_ms < self._node.machine.since(WAIT_MAX_MS, self._now_ms())
+
     def _start_pending(self) -> None:
         for job in self._node.machine.ledger.open_requests(PER_MODEL_MAX) if self._is_leader else ():
             if len(self._in_flight) >= IN_FLIGHT_MAX:
                 return
-            if job.job not in self._in_flight and sum(self._in_flight.values()) + job.input_size <= IN_FLIGHT_BYTES_MAX:
+            if job.job in self._in_flight or self._awaits_start(job):
+                continue
+            if sum(self._in_flight.values()) + job.input_size <= IN_FLIGHT_BYTES_MAX:
                 self._in_flight[job.job] = job.input_size
                 self._tasks.begin(self._complete(job), job.job).add_done_callback(self._on_task_done)
 
@@ -80,6 +116,8 @@ class DurableRequests:
     async def _complete(self, job: JobRecord) -> None:
         response: StoredResponse | None = None
         while self._node.machine.ledger.find(job.job) is job:  # a response or a cancellation replaces the record
+            if response is None and self._awaits_start(job):
+                return  # its slot is free meanwhile
             try:
                 if response is None:
                     before = self._stages(job)
@@ -105,7 +143,7 @@ class DurableRequests:
                 return _error_response(NotFound(f"{job.model} was removed before it responded"))
             if error.code in PERMANENT_CODES:
                 return _error_response(error)
-            if job.submitted_ms < machine.since(WAIT_MAX_MS, max(machine.now_ms, self._node.now_ms())):
+            if self._has_waited_too_long(job):
                 return _error_response(DeadlineExceeded(f"{job.model} has not responded for an hour: {error}"))
             raise
 

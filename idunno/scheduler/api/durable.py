@@ -17,6 +17,7 @@ class DurableRequest(msgspec.Struct, frozen=True):
     input_kind: str
     digest: str  # of the input
     options: bytes = b""  # models/options.py
+    is_awaited: bool = False  # its client waits for the response, so a stopped model refuses it
 
 
 class StoredResponse(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -15,7 +15,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from idunno.base.errors import InvalidArgument, PermissionDenied
+from idunno.base.errors import InvalidArgument, NotReady, PermissionDenied
 from idunno.base.ids import application_named, begun_by
 from idunno.coordinator.state_machine import job_targets
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
@@ -146,6 +146,8 @@ class JobCalls(Handlers):
         since = SINCE[SubmitRequest]  # a leader of an older release could not even read the command
         if self._cluster.machine.roster.machine_version < since:
             (await self._cluster.read(left_s(call))).roster.require_version(since, "a durable request")
+        if request.is_awaited:
+            _check_not_awaiting_start(self._cluster.machine, request)
         chosen = supported_options(self._cluster.machine, request.options)
         command = SubmitRequest(
             request.job, request.name, request.input_version, request.input_kind, request.digest, options=chosen
@@ -262,6 +264,16 @@ def supported_options(machine: ClusterStateMachine, encoded: bytes) -> bytes:
     if msgspec.structs.replace(chosen, columnar=False) != options.NO_OPTIONS:
         machine.roster.require_version(6, "a parameter or a chosen column")
     return b""
+
+
+def _check_not_awaiting_start(machine: ClusterStateMachine, request: DurableRequest) -> None:
+    """The retry of a finished request still gets its response. Raises NotReady."""
+    name, earlier = request.name, machine.ledger.find(request.job)
+    if not job_targets.awaits_start(machine, name) or (earlier is not None and earlier.state in FINISHED):
+        return
+    if name in machine.applications:  # a limited key must not see the names of its models
+        raise NotReady(f"application {name} calls a model that is stopped: see `idunno app show {name}`")
+    raise NotReady(f"model {name} is stopped: run `idunno start {name}`")
 
 
 def visible(machine: ClusterStateMachine, job: str, actor: Actor) -> JobRecord:
