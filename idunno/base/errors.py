@@ -83,6 +83,10 @@ class Conflict(IdunnoError):
     code, http_status, may_have_happened = "conflict", 409, False
 
 
+class ModelStopped(Conflict):
+    """A change would run a model that is stopped. It may succeed after `idunno start`."""
+
+
 class NotReady(IdunnoError):
     """The resource exists but cannot serve yet, such as an undeployed model or a recovering node.
     Wait for what the message names."""

@@ -22,13 +22,14 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from idunno.base.errors import DeadlineExceeded, IdunnoError, InvalidArgument
+from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, InvalidArgument, ModelStopped
 from idunno.base.ids import check_label
 from idunno.base.os_errors import reason
 from idunno.base.tasks import Tasks
 from idunno.client.api import connect_async
 from idunno.client.sources.provenance import Resolved
 from idunno.connectors.folder.api import RECORD_FILE, SKIPPED, Entry, read_record
+from idunno.features.config.client import config_for_deploy
 from idunno.models.kinds import find_model
 from idunno.models.kinds.contents import is_misnamed, true_suffix
 from idunno.models.kinds.files import FILES_MAX, walk
@@ -37,7 +38,7 @@ from idunno.runtimes.mlserver.find import stated_name
 SCAN_S: Final = 0.5
 QUIET_S: Final = 2.0
 AGAIN_S: Final = 10.0
-"""The retry delay if the cluster was unavailable."""
+"""The retry delay if the cluster was unavailable, or the model is stopped."""
 AT_ONCE: Final = 4
 """Concurrent deploys, so that one that installs packages for minutes does not block the others."""
 UNFINISHED: Final = (".part", ".partial", ".crdownload", ".download", ".tmp", ".filepart")
@@ -64,6 +65,7 @@ class ModelFolder:
         self._since: dict[str, tuple[Stamp, float]] = {}  # how each entry looks, and since when
         self._examined: object = None  # the entries as they were examined last
         self._failed: dict[str, tuple[str, Entry]] = {}  # by model: the digest that failed, and why
+        self._waiting: dict[str, Entry] = {}  # by model, while its deploy is retried
         self._busy: set[str] = set()
         self._written = b""
 
@@ -119,15 +121,16 @@ class ModelFolder:
         """Deploy the entry if it is due. Returns its state."""
         fields = [(os.path.relpath(path, self._folder), size, time_ns) for path, size, time_ns in _stamp(files)]
         digest = hashlib.sha256(repr(fields).encode()).hexdigest()
+        under_way = self._waiting.get(model, Entry("deploying", model))
         if model in self._busy:
-            return Entry("deploying", model)
+            return under_way
         if self.record.deployed.get(model) == digest:
             return Entry("deployed", model)
         if self._failed.get(model, ("",))[0] == digest:
             return self._failed[model][1]
         self._busy.add(model)
         self.deploys.begin(self._deployed(name, model, digest), f"deploy {model}")
-        return Entry("deploying", model)
+        return under_way
 
     async def _deployed(self, name: str, model: str, digest: str) -> None:
         try:
@@ -135,11 +138,14 @@ class ModelFolder:
                 with suppress(DeadlineExceeded):  # the deploy continues; see `idunno explain`
                     await self._deploy(model, self._folder / name)
             self.record.deployed[model] = digest
+            self._waiting.pop(model, None)
         except (IdunnoError, OSError) as error:
-            if isinstance(error, IdunnoError) and error.retryable:
-                self._set_entries(self.record.entries | {name: Entry("waits", model, str(error))})
+            if isinstance(error, ModelStopped) or (isinstance(error, IdunnoError) and error.retryable):
+                self._waiting[model] = Entry("waits", model, str(error))
+                self._set_entries(self.record.entries | {name: self._waiting[model]})
                 await asyncio.sleep(AGAIN_S)
             else:
+                self._waiting.pop(model, None)
                 self._failed[model] = digest, Entry("failed", model, str(error))
         finally:
             self._busy.discard(model)
@@ -223,11 +229,15 @@ async def _watch(folder: Path, node: Path) -> None:
 
     async def deploy(model: str, path: Path) -> None:
         async with await connect_async(node) as cluster:
-            await cluster.deploy(
-                model,
-                Resolved(path, is_unattended=True),
-                told=lambda text: _print({"model": model, "state": "note", "why": text}),
-            )
+            try:
+                await cluster.deploy(
+                    model,
+                    Resolved(path, is_unattended=True),
+                    told=lambda text: _print({"model": model, "state": "note", "why": text}),
+                )
+            except Conflict:  # a node's ModelStopped arrives as this class
+                await config_for_deploy(cluster, model)
+                raise
 
     def report(name: str, entry: Entry) -> None:
         _print({"path": str(folder / name), **msgspec.structs.asdict(entry)})

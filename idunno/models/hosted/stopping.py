@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from idunno.base.errors import Conflict
+from idunno.base.errors import ModelStopped
 
 STOP_SINCE: Final = 11
 """The state machine version that brought `idunno stop`."""
@@ -25,6 +25,6 @@ def stop_timeout_s(setting_s: int, *, has_volume: bool, grace_s: float = 0.0) ->
     return min(max(setting_s or default_s, grace_s), STOP_TIMEOUT_MAX_S)
 
 
-def stopped_error(model: str) -> Conflict:
+def stopped_error(model: str) -> ModelStopped:
     """The refusal of a change that would run a stopped deployment."""
-    return Conflict(f"{model} is stopped: first run `idunno start {model}`")
+    return ModelStopped(f"{model} is stopped: first run `idunno start {model}`")

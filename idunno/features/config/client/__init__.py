@@ -18,7 +18,7 @@ async def stored_config(client: Base, model: str) -> StoredConfig:
 
 
 async def config_for_deploy(client: Base, model: str) -> ModelConfig:
-    """As `config_of`. Raises Conflict if the name is stopped."""
+    """As `config_of`. Raises ModelStopped."""
     stored = await stored_config(client, model)
     if stored.is_stopped:
         raise stopped_error(model)

@@ -40,7 +40,7 @@ from idunno.features.training.api import (
 )
 from idunno.features.training.service.output import OutputBuffer, rest_of
 from idunno.features.training.service.records import OPEN_MAX, Records, Training
-from idunno.features.training.service.turns import GRACE_MS, worker_of
+from idunno.features.training.service.turns import GRACE_MS, awaits_start, worker_of
 from idunno.node.system.context import NodeContext
 from idunno.wire.calls import Actor, Call, Method, Role, left_s
 
@@ -197,6 +197,8 @@ class TrainingService:
         waits = not one.has_ended and worker is None
         if worker is not None and worker.presence == "failed":
             reason = f"{worker.name} has failed: unless it is back within {GRACE_MS // 1000} s, the script is restarted"
+        if waits and not awaits_start(one, self._node.machine.registry):  # else its own reason says so
+            reason = WAITS_FOR.format(_noun(one.training))
         return TrainingInfo(
             training=one.training,
             model=one.model,
@@ -207,7 +209,7 @@ class TrainingService:
             node=roster.name(one.node) if one.node is not None else "",
             attempt=one.attempt,
             version=one.model_version,
-            reason="; ".join(filter(None, (one.reason, WAITS_FOR.format(_noun(one.training)) if waits else reason))),
+            reason="; ".join(filter(None, (one.reason, reason))),
         )
 
 

@@ -109,7 +109,7 @@ class Trainer:
         roster, now_ms = self._node.machine.roster, self._node.now_ms()
         trainings = [self._as_it_is(one) for one in await self._records.all(self._prefix) if not one.has_ended]
         for one in trainings:
-            if turns.worker_of(one, roster, now_ms) is not None:
+            if turns.worker_of(one, roster, now_ms) is not None or turns.awaits_start(one, self._node.machine.registry):
                 continue
             free = turns.free_workers(one, trainings, self._eligible(), roster, now_ms)
             if self._node.id not in free or not self._takes(one.owner):
@@ -201,7 +201,7 @@ class Trainer:
 
         info = await self._node.cluster.ask_leader(DEPLOY, request, here, timeout_s=CALL_S, actor=owner, again=True)
         version = info.version
-        while info.version == version and info.state not in ("deployed", "failed"):
+        while info.version == version and info.state not in ("deployed", "failed") and not info.stopped:
             info = await self._here.call(GET_MODEL, GetModel(training.model, POLL_S, info), timeout_s=CALL_S)
         if info.version == version and info.state == "failed":
             raise ModelFailed(f"its model is stored as version {version}, which failed: {info.reason}")

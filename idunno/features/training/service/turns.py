@@ -5,6 +5,7 @@
 #         machine.
 # Rule 2: a training whose worker is lost waits again. A worker that has failed gets GRACE_MS to
 #         come back, because a training may have run for days.
+# Rule 3: no worker claims a training whose deploy a stop would refuse.
 from __future__ import annotations
 
 import zlib
@@ -13,6 +14,7 @@ from typing import Final
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.records import NodeRecord, may_work
+from idunno.coordinator.state_machine.state.registry import Registry
 from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.features.training.service.records import Training
 
@@ -26,6 +28,11 @@ def worker_of(training: Training, roster: Roster, now_ms: int) -> NodeRecord | N
         return None
     may_return = node.presence == "failed" and now_ms < node.since_ms + GRACE_MS
     return node if node.presence == "present" or may_return else None
+
+
+def awaits_start(training: Training, registry: Registry) -> bool:
+    """Whether only its deploy is left, and its model is stopped."""
+    return bool(training.made) and registry.is_stopped(training.model)
 
 
 def free_workers(

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from idunno.base.errors import ModelFailed, NoQuorum
+from idunno.base.errors import ModelFailed, ModelStopped, NoQuorum
 from idunno.connectors.folder import main as model_folder
 from idunno.connectors.folder.cli import current_entries
 from idunno.connectors.folder.main import QUIET_S, ModelFolder
@@ -101,6 +101,16 @@ async def test_a_model_that_fails_is_tried_again_only_when_it_changes(watched, m
     assert watched.said() == {"a.py": "failed: no weights"}
     write(watched.folder, {"a.npy": "x"})
     assert await watched.scan() == ["a"]
+
+
+async def test_a_stopped_model_is_deployed_after_its_start(watched, monkeypatch):
+    monkeypatch.setattr(model_folder, "AGAIN_S", 0)
+    states = []
+    watched.watcher = ModelFolder(watched.folder, watched.node, watched.deploy, lambda _, one: states.append(one.state))
+    write(watched.folder, {"a.py": CODE})
+    watched.errors = [ModelStopped("a is stopped")] * 3
+    assert await watched.scan(8) == ["a"] * 4
+    assert states[-3:] == ["deploying", "waits", "deployed"]
 
 
 async def test_a_folder_that_is_gone_is_told_and_watched_on(watched):
