@@ -119,7 +119,7 @@ class ModelInfo(msgspec.Struct, AsDataclass, frozen=True):
     stopped: bool = False  # until `idunno start`; `state` is "undeployed" meanwhile
     sleep_after_s: int = 0  # it sleeps when it has been idle for so long; 0: never
     # Only the scheduler knows these, from the polls of workers.
-    asleep: bool = False  # all its ready workers have said so; `state` stays "deployed"
+    asleep: bool = False  # all workers of its versions in use have said so; `state` stays "deployed"
     wake_s: float = 0.0  # how long its last start took; 0: not known
     why_awake: str = ""  # why it does not sleep although it is idle
 

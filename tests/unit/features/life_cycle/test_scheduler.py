@@ -82,7 +82,7 @@ async def night_of(world, sleep_after=10):
     return Night(world)
 
 
-async def test_it_is_asleep_only_when_all_its_present_workers_have_said_so_to_this_leader():
+async def test_it_is_asleep_only_when_all_its_workers_have_said_so_to_this_leader():
     async with World() as world:
         night = await night_of(world)
         for worker in WORKERS:
@@ -94,11 +94,28 @@ async def test_it_is_asleep_only_when_all_its_present_workers_have_said_so_to_th
         await night.poll(5)
         info = await night.info()
         assert (info.asleep, [worker.asleep for worker in info.workers]) == (False, [True, True, True, False])
+        night.states[5] = "asleep"
+        await night.poll(5)
+        assert (await night.info()).asleep
         world.member(5, "failed")
         await asyncio.sleep(5)
-        assert (await night.info()).asleep
+        assert not (await night.info()).asleep
         world.lead(3)
         assert not (await night.info()).asleep
+
+
+async def test_it_is_not_asleep_while_its_canary_may_run():
+    async with World() as world:
+        night = await night_of(world)
+        await night.kept_after(1)
+        assert (await night.info()).asleep
+        files = [FileVersion("m.onnx", "models/digits", 1)]
+        await world.call(DEPLOY, DeployModel("digits", "onnx", files, "again", trial=10))
+        for worker in WORKERS:
+            await world.at_leader(WORKER_REPORT, WorkerReport(node_id(worker), "digits", 2), worker)
+        await night.kept_after(1)
+        info = await night.info()
+        assert not any(one.asleep for one in (info, *info.workers))
 
 
 async def test_the_wake_time_outlasts_a_restart_and_an_obstacle_is_shown():
