@@ -140,9 +140,10 @@ class SchedulerLeader:
         else:
             self.dispatch.queues.drop_model(model)
             self.dispatch.switching.drop_model(model)
-            self.dispatch.sleepers.drop_model(model)
             self.counts.drop_model(model)
-        self.assigned.changed(model, self._cluster.machine.registry.versions(model))
+        versions = self._cluster.machine.registry.versions(model)
+        self.dispatch.sleepers.keep_only(model, [one.version for one in versions])
+        self.assigned.changed(model, versions)
         self.holders.model_changed(model)
         self.autoscaler.model_changed(model)
         self._changes_due = True

@@ -5,31 +5,39 @@
 #         has loaded.
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
+from typing import Final
+
+from msgspec.structs import replace
 
 from idunno.base.ids import NodeId
 from idunno.scheduler.core.common.messages import Key, Sleeper
 from idunno.scheduler.core.dispatch.leases import Worker
 
+OBSTACLE_MAX: Final = 300
+"""In characters. It may quote an error, and every list of models has it."""
+
 
 class Sleepers:
     def __init__(self) -> None:
         self._by_node: dict[NodeId, dict[Key, Sleeper]] = {}
-        self._wake_ms: dict[Key, int] = {}  # it outlasts the worker that has measured it
+        self._wake_ms: dict[str, dict[int, int]] = {}  # by model and version; it outlasts the workers
 
     def on_poll(self, node: NodeId, reports: Iterable[Sleeper]) -> None:
         before = self._by_node.get(node, {})
-        now = self._by_node[node] = {(one.model, one.version): one for one in reports}
+        now = self._by_node[node] = {(one.model, one.version): _shortened(one) for one in reports}
         for key, one in now.items():
             is_new = key not in before or before[key].wake_ms != one.wake_ms
             if one.wake_ms and is_new:
-                self._wake_ms[key] = one.wake_ms
+                self._wake_ms.setdefault(one.model, {})[one.version] = one.wake_ms
 
     def lost(self, node: NodeId) -> None:
         self._by_node.pop(node, None)
 
-    def drop_model(self, model: str) -> None:
-        self._wake_ms = {key: ms for key, ms in self._wake_ms.items() if key[0] != model}
+    def keep_only(self, model: str, versions: Collection[int]) -> None:
+        """Forget the model's other versions."""
+        if kept := {version: ms for version, ms in self._wake_ms.pop(model, {}).items() if version in versions}:
+            self._wake_ms[model] = kept
 
     def report(self, node: NodeId, key: Key) -> Sleeper | None:
         """None: the version never sleeps there, or the worker has not said."""
@@ -42,7 +50,11 @@ class Sleepers:
 
     def wake_ms(self, key: Key) -> int:
         """How long the version's last start took on any worker; 0: not known."""
-        return self._wake_ms.get(key, 0)
+        return self._wake_ms.get(key[0], {}).get(key[1], 0)
+
+
+def _shortened(report: Sleeper) -> Sleeper:
+    return replace(report, obstacle=report.obstacle[:OBSTACLE_MAX]) if report.obstacle else report
 
 
 def backlog_ms(workers: Sequence[Worker], model: str, ready: int, query_us: int, now_ms: int) -> float | None:

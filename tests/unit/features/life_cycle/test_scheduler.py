@@ -24,6 +24,7 @@ from idunno.scheduler.core.common.messages import (
     Sleeper,
     WorkerReport,
 )
+from idunno.scheduler.core.dispatch.sleepers import OBSTACLE_MAX, Sleepers
 from idunno.scheduler.state.on_call import ModelsOnCall
 from tests.support.state_machine import user
 from tests.unit.scheduler.cluster import ANN, ROOT, World, node_id
@@ -154,7 +155,9 @@ async def test_one_wake_is_one_load_and_lasting_demand_scales_out_until_it_ends(
         assert await night.kept_after(LOAD_S, BUSY, gateway=3) == {3: [Kept("digits", 1, 1)]}
         assert len(await night.kept_after(10, BUSY, gateway=3)) == 2
         assert await night.kept_after(5)
-        assert await night.kept_after(4) == {}
+        assert await night.kept_after(4) == {}  # before the 10 s of its idle time are over
+        for _ in range(25):
+            assert await night.kept_after(1) == {}
 
 
 async def test_a_deploy_names_the_version_that_it_replaces_and_inherits_no_keep():
@@ -193,3 +196,11 @@ async def test_a_task_that_waits_for_a_wake_stays_with_its_worker():
         assert not (await night.poll(3, free=1)).leases
         world.leader.service.leading().dispatch.workers[node_id(3)].waiting = True  # as in a long poll
         assert not (await night.poll(2, Held(lease.job, lease.task, lease.attempt, queued_ms=110_000))).drop
+
+
+async def test_what_the_scheduler_keeps_of_reports_is_bounded():
+    sleepers = Sleepers()
+    sleepers.on_poll("n", [Sleeper("m", version, False, 5, "x" * 10_000) for version in (1, 2)])
+    assert len(sleepers.report("n", ("m", 2)).obstacle) == OBSTACLE_MAX
+    sleepers.keep_only("m", [2])
+    assert [sleepers.wake_ms(("m", version)) for version in (1, 2)] == [0, 5]
