@@ -56,6 +56,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     lag: int | None = None  # messages that are not committed; None: unknown
     problem: str = ""  # what it waits for
     is_local: bool = False  # it cannot reach a broker, which another node may
+    is_of_model: bool = False  # the problem is that its model does not predict
     warning: str = ""  # for the node's log, and in one report only
     draining: str = ""  # says so while all messages become dead letters
 

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from idunno.base.text import sentence, some_of
 from idunno.coordinator.api import NO_QUORUM, Attention, Member, StatusResponse
 from idunno.coordinator.state_machine import fitting
+from idunno.coordinator.state_machine.job_targets import models_called
 from idunno.coordinator.state_machine.machine_state import MachineState
 from idunno.coordinator.state_machine.schema.records import ModelRecord, counts_of
 from idunno.features.schedules.api import ScheduleInfo
@@ -107,7 +108,7 @@ def attention(
         *(_unready(model) for model in waiting if model.serving or model.model not in retried),
         *map(_broken, seen.broken),
         *(_rolled_back(report, at) for report, at in seen.rolled_back if now - at < ROLLED_BACK_S),
-        *(_halted(one) for one in status.streams if one.reason and not _awaits_start(one, seen.stopped)),
+        *(_halted(one) for one in status.streams if one.reason and one.name not in seen.streams_at_rest),
         *_schedule_problems(seen.schedules),
         *_machine_problems(status, members),
         *seen.reported,
@@ -118,8 +119,13 @@ def except_of_stopped(entries: Iterable[Attention], stopped: Container[str]) -> 
     return [entry for entry in entries if entry.model not in stopped or entry.kind in _OF_DATA]
 
 
-def _awaits_start(stream: StreamInfo, stopped: Container[str]) -> bool:
-    return stream.state == "waiting" and stream.model in stopped
+def streams_at_rest(machine: MachineState, streams: Iterable[StreamInfo]) -> set[str]:
+    """The names of those that wait for a stopped model, directly or through an application."""
+    return {
+        stream.name
+        for stream in streams
+        if stream.waits_for_model and any(map(machine.registry.is_stopped, models_called(machine, stream.model)))
+    }
 
 
 def shortened(entries: Sequence[Attention]) -> list[Attention]:

@@ -49,6 +49,7 @@ from idunno.node.services.attention import (
     lacking_gpus,
     lacking_workers,
     refused_clone,
+    streams_at_rest,
 )
 from idunno.node.services.dataset_warnings import dataset_warnings
 from idunno.node.services.status_report import (
@@ -288,6 +289,7 @@ class StatusService:
             files=machine.namespace.files,
             stored_bytes=dict(machine.namespace.usage.by_kind),
             stopped=stopped,
+            streams_at_rest=streams_at_rest(machine, streams),
             models_loading=sum(map(is_loading, machine.registry.models())),
             models=dict(Counter(map(_counted_state, machine.registry.models()))),
             tasks={"ready": tasks.ready, "success": tasks.success, "failed": tasks.failed},

@@ -72,6 +72,7 @@ class StatusInputs(msgspec.Struct, frozen=True):
     rolled_back: Sequence[tuple[CanaryReport, float]] = ()  # each with its time
     models_loading: int = 0
     stopped: Collection[str] = ()  # the models that `idunno stop` has stopped
+    streams_at_rest: Collection[str] = ()  # the streams that wait for them
     stored_bytes: dict[str, int] = {}
     streams: Sequence[StreamInfo] = ()
     broken: Sequence[BrokenApplication] = ()

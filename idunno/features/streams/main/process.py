@@ -108,7 +108,7 @@ class Process:
                 pump.step()
 
     def _report(self, problem: str, *, is_local: bool) -> None:
-        self.progress = replace(self.progress, problem=problem, is_local=is_local, lag=None)
+        self.progress = replace(self.progress, problem=problem, is_local=is_local, is_of_model=False, lag=None)
 
 
 def _broker(url: str) -> Broker:

@@ -83,8 +83,9 @@ class Pump:
         if count:
             self._deliver(self._messages[:count], [outcome for outcome in self._outcomes[:count] if outcome])
             del self._messages[:count], self._outcomes[:count]
-        problem = "" if count else held or problem or unreachable
-        self._report(problem=problem, is_local=bool(unreachable) and problem == unreachable)
+        of_model = "" if count else held or problem
+        is_local = bool(unreachable) and not (count or of_model)
+        self._report(problem=unreachable if is_local else of_model, is_local=is_local, is_of_model=bool(of_model))
         if self._messages and not count:
             self._wait(PAUSE_MAX_S if held else 5 * PAUSE_S)
 
@@ -121,7 +122,8 @@ class Pump:
                 if (waited_s := self._host.now() - began_s) >= SLOW_S:
                     model = self._spec.model
                     self._report(
-                        problem=f"{model} has not responded for {waited_s:.0f} s: see `idunno explain {model}`"
+                        problem=f"{model} has not responded for {waited_s:.0f} s: see `idunno explain {model}`",
+                        is_of_model=True,
                     )
             return prediction.result()
         finally:
@@ -157,7 +159,7 @@ class Pump:
         stubs = [stub_of(letters[at]) for at in sorted(self._write(self._dead_letters, letters))]
         while refused := self._write(self._dead_letters, stubs):
             stubs = [stubs[at] for at in sorted(refused)]
-            self._report(problem=f"the broker refuses a dead letter: {min(refused.values())}")
+            self._report(problem=f"the broker refuses a dead letter: {min(refused.values())}", is_of_model=False)
             self._wait(PAUSE_MAX_S)
         self._persist(lambda: self._source.commit(messages))
         before = self._host.progress
@@ -192,7 +194,7 @@ class Pump:
             try:
                 return call()
             except Unavailable as error:
-                self._report(problem=str(error), is_local=True)
+                self._report(problem=str(error), is_local=True, is_of_model=False)
             self._wait(pause_s)
             pause_s = min(2 * pause_s, PAUSE_MAX_S)
 

@@ -81,4 +81,5 @@ def info_of(
         failed=progress.failed,
         takeovers=stream.claim.takeovers,
         reason=reason or ("" if stream.is_paused else progress.draining),
+        waits_for_model=state == "waiting" and progress.is_of_model and not progress.is_local,
     )

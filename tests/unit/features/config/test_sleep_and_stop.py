@@ -7,8 +7,10 @@ from idunno.coordinator.refounding import Founding, refound
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
 from idunno.coordinator.state_machine.schema.records import NOT_CONFIGURED
+from idunno.features.streams.api import StreamInfo
 from idunno.models.hosted.access import NO_ACCESS
 from idunno.models.hosted.config import timeout_seconds
+from idunno.node.services.attention import streams_at_rest
 from idunno.node.services.status import unready_models
 from tests.support.state_machine import ADMIN, BOB, N1, N2, SYSTEM, World, machine_from, node, snapshot_of
 from tests.unit.features.config.support import change, refused, serving, team
@@ -147,3 +149,13 @@ def test_a_cluster_that_is_restored_from_a_backup_keeps_the_sleep_and_the_stop(w
     record = restored.registry.get("m")
     assert restored.configs.of("m").sleep_after == record.configured.sleep_after == 60
     assert (record.configured.is_stopped, record.unloaded_by, record.workers) == (True, "alice", ())
+
+
+@pytest.mark.parametrize("called", ["m", "app"])
+def test_a_stream_is_no_problem_only_while_it_waits_for_a_stopped_model(world, called):
+    world.do(PIN_FIRST)
+    spec = dict.fromkeys(("source", "target", "dead_letters", "group"), "") | {"model": called, "state": "waiting"}
+    streams = [StreamInfo(name="for-model", waits_for_model=True, **spec), StreamInfo(name="for-broker", **spec)]
+    assert not streams_at_rest(world.machine, streams)
+    world.do(STOP)
+    assert streams_at_rest(world.machine, streams) == {"for-model"}

@@ -231,3 +231,15 @@ def test_under_faults_nothing_is_lost_or_reordered_and_only_a_death_repeats_mess
     assert list(dict.fromkeys(outputs)) == [value.upper() for value in values if value.startswith(b"a")]
     assert list(dict.fromkeys(letters)) == [value for value in values if value.startswith(b"bad")]
     assert len(outputs) + len(letters) - len(values) <= sum(deaths)
+
+
+@pytest.mark.parametrize("step", ["predict", "lag"])
+def test_it_says_whether_it_waits_for_its_model(step):
+    def fault(at):
+        if at == step:
+            raise Unavailable("not now")
+
+    world = World([b"a"])
+    world.fault = fault
+    progress = world.run(5).progress
+    assert (progress.problem, progress.is_of_model, progress.is_local) == ("not now", step == "predict", step == "lag")
