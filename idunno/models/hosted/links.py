@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final, NamedTuple
 
 from idunno.base.errors import InvalidArgument
@@ -76,3 +76,11 @@ def _parsed(text: str) -> Link:
             f"for http://{link.host}:8000, or {link._replace(port=80)} for http://{link.host}"
         )
     return link
+
+
+def reached_from(first: Iterable[str], next_of: Callable[[str], Iterable[str]]) -> list[str]:
+    """These deployments, and all to which a chain of links leads. Links may form a cycle."""
+    found = list(dict.fromkeys(first))
+    for name in found:
+        found += set(next_of(name)).difference(found)
+    return sorted(found)

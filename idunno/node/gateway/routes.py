@@ -23,6 +23,7 @@ from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.registry_state import reason_of, stopped_reason
 from idunno.gateway.inference.core.request import ModelRoute
 from idunno.ipc.patience import STRETCH_MAX
+from idunno.models.hosted.links import reached_from
 from idunno.models.hosted.stopping import WORK_S, stop_timeout_s
 from idunno.models.results import column_labels
 from idunno.models.signature import Signature, rules_of, with_timeouts
@@ -109,12 +110,15 @@ class GatewayRoutes:
             has_rule=found is not None and bool(found.rule),
             owner=owner,
             owner_is_admin=is_admin,
-            links_wake_s=sum(map(self._target_wake_s, targets)),
+            links_wake_s=self._links_wake_s(model, targets),
             public_owners=hand_over.public_owners(self._machine, model),
         )
 
     def callers_of(self, model: str) -> list[str]:
-        """The models with a link to this one. Their timeouts include its wake."""
+        """The models whose links lead here, also through others. Their timeouts have its wake."""
+        return reached_from(self._direct_callers_of(model), self._direct_callers_of)
+
+    def _direct_callers_of(self, model: str) -> list[str]:
         return [caller for caller, targets in self._targets.items() if model in targets]
 
     def following_roster(self) -> list[str]:
@@ -179,6 +183,10 @@ class GatewayRoutes:
         own_s = 0.0 if signature is None else signature.load_timeout_s
         load_s = self._machine.configs.of(record.model).load_timeout or own_s or LOAD_S
         return self._stop_s(record) + ROOM_S + cache.ROOM_S + STRETCH_MAX * (START_S + LOAD_S + load_s)
+
+    def _links_wake_s(self, model: str, targets: list[str]) -> float:
+        reached = reached_from(targets, lambda name: self._machine.configs.of(name).targets)
+        return sum(self._target_wake_s(target) for target in reached if target != model)
 
     def _target_wake_s(self, target: str) -> float:
         if (record := self._machine.registry.find(target)) is None:

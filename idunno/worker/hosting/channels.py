@@ -20,6 +20,7 @@ from idunno.base.memory_files import fix_size, memory_file
 from idunno.ipc import packets, replay_page, sample_page
 from idunno.ipc.activity import Activity
 from idunno.ipc.inference import BatchResponse, encode
+from idunno.models.hosted.links import reached_from
 from idunno.models.signature import Signature
 from idunno.worker.hosting.own_folder import OwnFolders
 from idunno.worker.stopping.stops import Stops
@@ -215,9 +216,15 @@ class ProcessChannels:
             self._update_link_waits(*self)
 
     def _update_link_waits(self, *channels: ProcessChannel) -> None:
+        """A chain of links is followed as far as its callers run on this node."""
+
+        def targets_of(caller: str) -> list[str]:
+            return [link.target for link in self.links if link.caller == caller]
+
         for channel in channels:
             if channel.links:
-                channel.link_waits.set(any(link.target in self._waking for link in channel.links))
+                reached = reached_from((link.target for link in channel.links), targets_of)
+                channel.link_waits.set(any(target in self._waking for target in reached))
 
     async def withdraw(self, channel: ProcessChannel, *, is_patient: bool = False) -> None:
         if channel.number in self._open and self.listener is not None:

@@ -315,7 +315,7 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
     wake_s: float = 0.0
     """The longest that a request waits for its wake. 0: it does not sleep."""
     links_wake_s: float = 0.0
-    """The same for all targets of its links together."""
+    """The same for all that its links lead to, together."""
 
     def of(self, version: int) -> ModelRoute | None:
         """The route of `version` (0: the serving version), or None if it is not served."""

@@ -60,3 +60,16 @@ def test_a_callers_route_has_the_wake_of_its_links_target() -> None:
     assert route.wake_s == 0
     assert STRETCH_MAX * 1_000 < route.links_wake_s < STRETCH_MAX * 1_200
     assert routes.callers_of("db") == ["m"]
+
+
+def test_wakes_count_along_a_chain_of_links_that_has_a_cycle() -> None:
+    registry = Registry()
+    records = {name: msgspec.structs.replace(record(), model=name) for name in ("m", "api")}
+    records["db"] = msgspec.structs.replace(record(), model="db", configured=Configured(sleep_after=60))
+    registry.find, registry.version = records.get, lambda model, number: records[model]
+    machine = machine_with(registry)
+    settings = {"m": ModelConfig(links={"api": "api:80"}), "api": ModelConfig(links={"db": "db:80", "m": "m:80"})}
+    machine.configs = ConfigTable(ConfigRecord(*one) for one in settings.items())
+    routes = GatewayRoutes(machine, ProcessChannels(), None, lambda model: None)
+    assert routes.of("m").links_wake_s == routes.of("api").links_wake_s == routes.of("db").wake_s > 0
+    assert routes.callers_of("db") == ["api", "m"]
