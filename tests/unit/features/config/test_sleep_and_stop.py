@@ -2,7 +2,7 @@
 
 import pytest
 
-from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
+from idunno.base.errors import Conflict, InvalidArgument, ModelStopped, PermissionDenied
 from idunno.coordinator.refounding import Founding, refound
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
@@ -78,7 +78,7 @@ def test_a_stop_takes_all_workers_and_lasts_until_the_start(world):
 
     again = c.Deploy("m", "python", serving(world).files, 0, 0, 1_000, 0, 0, ())
     for command in (again, c.Rollback("m", 1, (N1,)), c.Promote("m", 100), c.SetLoaded("m", True, (N1,))):
-        assert refused(world, command) is Conflict
+        assert refused(world, command) is ModelStopped
     assert not world.do(c.Assign("m", canary, N1, ""), SYSTEM).changed
     assert not any(one.workers for one in world.machine.registry.versions("m"))
     assert not list(unready_models(world.machine))
