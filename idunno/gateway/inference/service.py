@@ -441,7 +441,7 @@ class ClientRequest(InferenceRequest):
         order = history.next_number()
         self.number = self.number or order
         is_server_error = self.has_routes and not self.has_streamed and self.status_of(error) >= 500
-        is_fault = self._judge(operation, error, now) or is_server_error
+        is_fault = self._judge(operation, error, now) or (is_server_error and not endpoint.route.is_stopped)
         endpoint.stats.add_failure(now - self.started, error.code, is_fault=is_fault)
         counts = self.trips_breaker and not (self.has_streamed or self.is_background)
         if counts and endpoint.breaker.record_failure(error, now - self.started, now):

@@ -156,6 +156,7 @@ class GatewayRoutes:
             fits_nowhere=bool(no_fit),
             loading=is_loading(record),
             is_unloaded=bool(record.unloaded_by),
+            is_stopped=record.configured.is_stopped,
             signature=None
             if signature is None
             else msgspec.structs.replace(signature, labels=column_labels(signature)),

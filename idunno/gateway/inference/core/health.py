@@ -154,7 +154,7 @@ class ModelHealth:
     ) -> bool:
         """Count a failure, and return whether it is a fault. `cause`: if the error hides it."""
         cause, route = cause or _cause_of(request, error), self._route(request.model, request.version)
-        if not cause or route is None or (cause == HANGS and request.is_waking(self._clock())):
+        if not cause or route is None or route.is_stopped or (cause == HANGS and request.is_waking(self._clock())):
             return False
         is_fault = _is_fault(cause, error, seconds) and not (cause == RAISES and self.can_probe(request))
         if route.state != "deployed":  # the registry shows why

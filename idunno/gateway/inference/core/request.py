@@ -278,6 +278,8 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
     """Workers are loading it; `state` is "undeployed" until they finish."""
     is_unloaded: bool = False
     """It serves no requests, although processes may hold it for jobs."""
+    is_stopped: bool = False
+    """By `idunno stop`, so its refusals are no faults."""
     fits_nowhere: bool = False
     """No available node has what it requires."""
     signature: Signature | None = msgspec.field(default=None, name="contract")

@@ -249,3 +249,14 @@ def test_a_breaker_that_stays_open_is_a_problem_until_a_request_succeeds(goes_on
     gateway.fault = None
     gateway.watch(18, gateway.send)
     assert gateway.service.failing() == []
+
+
+@pytest.mark.parametrize(("name", "is_web"), [("m", False), ("m", True), ("app", False)])
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_the_refusals_of_a_stopped_model_are_no_faults(is_stopped, name, is_web, monkeypatch):
+    monkeypatch.setattr(Request, "has_routes", is_web)
+    gateway = Gateway()
+    gateway.routes["m"] = replace(gateway.routes["m"], state="undeployed", fits_nowhere=True, is_stopped=is_stopped)
+    gateway.fault = NotReady("it does not serve")
+    gateway.send(name=name)
+    assert gateway.stats(name).faults == (0 if is_stopped else 1)
