@@ -115,6 +115,14 @@ class Activity:
         """When the current request or its current call began; None if there is none."""
         return min(filter(None, self._both(0)), default=None)
 
+    def batch_since(self) -> float | None:
+        """The same without web requests."""
+        return self._both(0)[0] or None
+
+    def web_since(self) -> float | None:
+        """Since when a web app with requests has shown no sign of life."""
+        return self._both(0)[1] or None
+
     @property
     def last_s(self) -> float:
         """When the process last had a request; 0: never."""

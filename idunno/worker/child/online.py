@@ -65,9 +65,12 @@ class OnlineRequests:
         has no task that could keep it from reading one."""
         if (channel := self._channel) is None:
             return None
-        now_s = asyncio.get_running_loop().time()
-        since_s = channel.activity.request_since() or channel.unread_since(now_s, is_idle=is_idle)
-        return None if since_s is None else max(since_s, channel.link_waits.until_s)
+        if not self.has_request:  # an idle process reads one at once, whatever its links do
+            return channel.unread_since(asyncio.get_running_loop().time(), is_idle=is_idle)
+        batch_s, web_s = channel.activity.batch_since(), channel.activity.web_since()
+        if batch_s is not None:  # a web app pauses the timeouts of its requests by itself
+            batch_s += channel.link_waits.total_after_s(batch_s)
+        return min(filter(None, (batch_s, web_s)), default=None)
 
     def symptoms(self) -> list[Symptom]:
         return [] if self._channel is None else self._channel.activity.symptoms()

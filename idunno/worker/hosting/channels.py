@@ -11,6 +11,7 @@ import itertools
 import os
 import select
 import socket
+from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final, Protocol
@@ -28,6 +29,7 @@ from idunno.worker.stopping.stops import Stops
 _NUMBERS: Final[Iterator[int]] = itertools.count(1)
 LINK_BUFFER_BYTES: Final = 4096
 """Room for about ten connections. The kernel limits the descriptors that a user has in transit."""
+WAITS_KEPT: Final = 256
 
 
 def allocated_bytes(pid: int) -> int:
@@ -56,21 +58,30 @@ class LinkWaits:
     def __init__(self, activity: Activity) -> None:
         self._activity = activity
         self._began_s: float | None = None
-        self._earlier_s = self._ended_s = 0.0
+        self._earlier_s = 0.0
+        self._recent = deque[tuple[float, float]](maxlen=WAITS_KEPT)  # the start and end of each
 
     def set(self, is_waking: bool) -> None:
         self._activity.set_awaits_link(is_waking)
-        self._earlier_s, self._ended_s = self.total_s, self.until_s
-        self._began_s = asyncio.get_running_loop().time() if is_waking else None
-
-    @property
-    def until_s(self) -> float:
-        """The last moment of a wait, by the loop's clock; 0: there was none."""
-        return self._ended_s if self._began_s is None else asyncio.get_running_loop().time()
+        now_s = asyncio.get_running_loop().time()
+        if is_waking and self._began_s is None:
+            self._began_s = now_s
+        elif not is_waking and self._began_s is not None:
+            self._earlier_s += now_s - self._began_s
+            self._recent.append((self._began_s, now_s))
+            self._began_s = None
 
     @property
     def total_s(self) -> float:
-        return self._earlier_s + (0.0 if self._began_s is None else self.until_s - self._began_s)
+        return self._earlier_s + self._current_s(0.0)
+
+    def total_after_s(self, since_s: float) -> float:
+        """The part of the total after this time, by the loop's clock."""
+        ended = (max(0.0, ended_s - max(began_s, since_s)) for began_s, ended_s in self._recent)
+        return sum(ended) + self._current_s(since_s)
+
+    def _current_s(self, since_s: float) -> float:
+        return 0.0 if self._began_s is None else asyncio.get_running_loop().time() - max(self._began_s, since_s)
 
 
 class ProcessChannel:
