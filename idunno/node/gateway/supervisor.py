@@ -344,7 +344,6 @@ class GatewaySupervisor:
 
     def channel_opened(self, channel: ProcessChannel) -> None:
         self._start_ahead()
-        self._drains.reopen(channel.number)
         self._send_channel(channel)
         self.route_changed(channel.model)
 
@@ -366,6 +365,10 @@ class GatewaySupervisor:
         finally:
             if channel in self._channels:  # else its process has ended meanwhile
                 self._send_channel(channel)
+
+    def channel_reopened(self, channel: ProcessChannel) -> None:
+        self._drains.reopen(channel.number)
+        self._send_channel(channel)
 
     def channel_closed(self, channel: ProcessChannel) -> None:
         self._unsent_channels.pop(channel.number, None)

@@ -160,7 +160,11 @@ class Listener(Protocol):
 
     async def close_if_idle(self, channel: ProcessChannel) -> bool:
         """Close the channel only if it has no request, stream or WebSocket, and return whether it
-        is closed. `channel_opened` undoes that. If this is cancelled, the channel serves on."""
+        is closed. If this is cancelled, the channel serves on."""
+        ...
+
+    def channel_reopened(self, channel: ProcessChannel) -> None:
+        """Undo `close_if_idle`."""
         ...
 
     def channel_closed(self, channel: ProcessChannel) -> None:
@@ -248,8 +252,8 @@ class ProcessChannels:
 
     def reopen(self, channel: ProcessChannel) -> None:
         """Undo `withdraw_if_idle`."""
-        if channel.number in self._open:
-            self.opened(channel, channel.signature)
+        if channel.number in self._open and self.listener is not None:
+            self.listener.channel_reopened(channel)
 
     def ended(self, channel: ProcessChannel) -> None:
         for notify in self.on_exit:

@@ -21,7 +21,7 @@ class Gateway:
     def __init__(self):
         self.calls, self.is_drained, self.is_idle = [], asyncio.Event(), asyncio.get_running_loop().create_future()
 
-    def channel_opened(self, channel):
+    def channel_reopened(self, channel):
         self.calls.append("opened")
 
     async def channel_closes(self, channel, *, is_patient=False):

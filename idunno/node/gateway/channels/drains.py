@@ -1,7 +1,7 @@
 # Takes the channels of processes out of the gateway's use.
 #
 # Rule 1: a drained channel never serves again. One that was closed while idle does, once it is
-#         opened again.
+#         reopened.
 # Rule 2: only the gateway knows whether a channel is idle, so it decides and closes in one step.
 # Rule 3: a gateway's requests end with it, and so do all waits for it.
 from __future__ import annotations

@@ -322,10 +322,12 @@ async def test_a_channel_that_was_closed_while_idle_serves_once_it_is_opened_aga
             w.gateways.say(ClosedIfIdle((await next_kind(w, CloseIfIdle)).id, is_idle))
             assert await closing == is_idle
             assert w.process.has_process("m", 1) != is_idle
+        w.channels.opened(channel, None)  # as for a new signature
+        assert not w.process.has_process("m", 1)
         await w.gateways.crash()
         other = w.load()
         assert (await next_kind(w, ChannelOpened)).number == other.number
-        w.channels.opened(channel, None)
+        w.channels.reopen(channel)
         assert (await next_kind(w, ChannelOpened)).number == channel.number
 
 
