@@ -32,29 +32,6 @@ def runs_code_in(folder: str, top: FrameType) -> bool:
     return any(frame.f_code.co_filename.startswith(f"{folder}/") for frame, _ in traceback.walk_stack(top))
 
 
-def is_timer_loop(frame: FrameType) -> bool:
-    """Whether the frame sleeps between two rounds of a loop that never ends. One that takes from a
-    queue is no timer: its rounds are the work that requests have left."""
-    return frame.f_lineno in _sleeps_of_timer_loops(frame.f_code.co_filename)
-
-
-@cache
-def _sleeps_of_timer_loops(path: str) -> frozenset[int]:
-    try:
-        module = ast.parse("".join(linecache.getlines(path)))
-    except (SyntaxError, ValueError):  # the source of a template
-        return frozenset()
-    loops = filter(_is_timer, (one for one in ast.walk(module) if isinstance(one, ast.While)))
-    return frozenset(edge.lineno for loop in loops for edge in _edges(loop.body) if _called(edge) == "sleep")
-
-
-def _is_timer(loop: ast.While) -> bool:
-    inner = list(ast.walk(loop))
-    has_exit = any(isinstance(one, ast.Break | ast.Return | ast.Raise | ast.Yield) for one in inner)
-    takes_work = any(isinstance(one, ast.Call) and not one.args and _called(one) in _WAITS for one in inner)
-    return isinstance(loop.test, ast.Constant) and not has_exit and not takes_work
-
-
 @cache
 def _loops_by_pause(path: str) -> dict[int, range]:
     """The lines of each `while` loop, by that of a pause at its start or end. A loop that compares,

@@ -17,7 +17,6 @@ from types import FrameType
 from typing import Any, Final
 
 from idunno.base.garbage import thread_frames
-from idunno.runner.stop.idle_threads import is_timer_loop
 
 PERMANENT_S: Final = 900.0
 """A thread that has worked for so long is unlikely to end within a drain."""
@@ -32,8 +31,7 @@ class AppThreads:
     def __init__(self, folder: str, loop: asyncio.AbstractEventLoop) -> None:
         self._folder, self._loop = f"{folder}/", loop
         self._since_s = dict.fromkeys(self._working(), -math.inf)
-        """Since when each has worked. One that has ever since the start is a permanent loop, as is
-        a timer that a request has started."""
+        """Since when each has worked. One that has ever since the start is a permanent loop."""
         self._were_busy = False
 
     def are_busy(self, now_s: float) -> bool:
@@ -42,33 +40,26 @@ class AppThreads:
         return were_busy or self._were_busy
 
     def has_work(self, now_s: float) -> bool:
-        self._since_s = {
-            one: -math.inf if any(map(is_timer_loop, frames)) else self._since_s.get(one, now_s)
-            for one, frames in self._working().items()
-        }
+        self._since_s = {one: self._since_s.get(one, now_s) for one in self._working()}
         return any(now_s - since_s < PERMANENT_S for since_s in self._since_s.values())
 
-    def _working(self) -> dict[object, list[FrameType]]:
-        """The threads and tasks at work, each with its frames in the app's code."""
-        tops = thread_frames()
+    def _working(self) -> set[object]:
+        frames = thread_frames()
         others = (one for one in threading.enumerate() if one is not threading.main_thread())
-        threads = {one: _stack_of(tops[one.ident]) for one in others if one.ident in tops}
-        tasks = {one: _awaited_by(one) for one in asyncio.all_tasks(self._loop)}
-        working: dict[object, list[FrameType]] = {}
-        working.update((one, self._own(frames)) for one, frames in threads.items() if self._is_at_work(frames))
-        working.update((one, self._own(frames)) for one, frames in tasks.items() if self._is_task_at_work(frames))
-        return working
+        threads = (one for one in others if one.ident in frames and self._is_at_work(frames[one.ident]))
+        return {*threads, *filter(self._is_task_at_work, asyncio.all_tasks(self._loop))}
 
-    def _own(self, frames: list[FrameType]) -> list[FrameType]:
-        return [frame for frame in frames if frame.f_code.co_filename.startswith(self._folder)]
-
-    def _is_task_at_work(self, frames: list[FrameType]) -> bool:
+    def _is_task_at_work(self, task: asyncio.Task[Any]) -> bool:
         """Whether it was created for a function of the app, which does not wait for work."""
-        codes = [frame.f_code for frame in frames]
+        codes = []
+        awaited: Any = task.get_coro()
+        while (code := getattr(awaited, "cr_code", None)) is not None:
+            codes.append(code)
+            awaited = awaited.cr_await
         return bool(codes) and codes[0].co_filename.startswith(self._folder) and _AWAITS_WORK not in codes
 
-    def _is_at_work(self, frames: list[FrameType]) -> bool:
-        codes = [frame.f_code for frame in frames]
+    def _is_at_work(self, top: FrameType) -> bool:
+        codes = [frame.f_code for frame, _ in traceback.walk_stack(top)]
         own = [code for code in codes if code.co_filename.startswith(self._folder)]
         if own and own[-1].co_flags & inspect.CO_GENERATOR:  # the body of a response, which counts by itself
             return False
@@ -78,18 +69,3 @@ class AppThreads:
             if code is _TASK_OF_A_POOL or code in own:
                 return True
         return False
-
-
-def _stack_of(top: FrameType) -> list[FrameType]:
-    """The innermost frame first."""
-    return [frame for frame, _ in traceback.walk_stack(top)]
-
-
-def _awaited_by(task: asyncio.Task[Any]) -> list[FrameType]:
-    """The outermost frame first."""
-    frames = []
-    awaited: Any = task.get_coro()
-    while (frame := getattr(awaited, "cr_frame", None)) is not None:
-        frames.append(frame)
-        awaited = awaited.cr_await
-    return frames

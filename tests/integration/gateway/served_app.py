@@ -23,16 +23,6 @@ async def save_later():
     notes.append("saved")
 
 
-def tick():
-    while True:
-        time.sleep(60)
-
-
-async def tick_later():
-    while True:  # noqa: ASYNC110
-        await asyncio.sleep(60)
-
-
 def events(has_left):
     has_left.wait()
     yield
@@ -67,9 +57,6 @@ async def app(scope, receive, send):
             threading.Thread(target=save).start()
         case "/task":
             asyncio.create_task(save_later())  # noqa: RUF006
-        case "/timers":
-            threading.Thread(target=tick, daemon=True).start()
-            asyncio.create_task(tick_later())  # noqa: RUF006
         case "/health":
             print("checked", flush=True)
         case "/write":

@@ -127,10 +127,10 @@ async def test_a_request_that_slips_in_reopens_the_channel(tmp_path):
         assert site.gateway.calls == ["asked", "opened"]
 
 
-async def test_neither_checks_nor_timers_keep_an_app_awake(tmp_path):
+async def test_checks_do_not_keep_an_app_awake(tmp_path):
     async with app(tmp_path, health="/health") as site:
         runner = site.runner
-        await site.post("/timers")
+        await site.post("/")
         last_s, cpu_s = await at_rest(site), runner.cpu_s
         await runner.self_test(timeout_s=30)
         async with runner.between_requests():
