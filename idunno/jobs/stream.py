@@ -34,7 +34,7 @@ class StreamInfo(StreamSpec, frozen=True, kw_only=True):
     failed: int = 0  # the dead letters since then
     takeovers: int = 0  # how often it has moved, or its node has restarted
     reason: str = ""  # why it waits or is paused, or that it runs but writes only dead letters
-    waits_for_model: bool = False  # and not for a broker or a node
+    waits_for_model: bool = False  # it waits for its model, and not for a broker or a node
 
     @property
     def spec(self) -> StreamSpec:

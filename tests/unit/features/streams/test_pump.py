@@ -157,7 +157,7 @@ def test_a_missing_model_makes_the_stream_wait_and_say_why():
         raise NotFound("there is no model m")
 
     world.model = missing
-    assert world.run().progress == Progress(lag=2, problem="there is no model m")
+    assert world.run().progress == Progress(lag=2, problem="there is no model m", is_of_model=True)
     world.model = upper
     assert world.run().progress == Progress(succeeded=2, lag=0)
 
