@@ -14,18 +14,18 @@ from idunno.wire.calls import Method, Role
 class ProcessEnd(msgspec.Struct, frozen=True):
     """The end of one process."""
 
-    version: int
-    pid: int
+    version: int  # of the deployment
+    pid: int  # on its node
     cause: str  # for programs, such as "memory", "sleep" or "crash"
     reason: str  # for users; it has none of the process's output
-    ago_s: float
+    ago_s: float  # the seconds since its end
     had_state: bool = False  # it was its app's only process in the cluster
 
 
 class EndedProcess(ProcessEnd, AsDataclass, frozen=True, kw_only=True):
     """The end of one process, with its node."""
 
-    node: str  # name
+    node: str  # the name of the node that ran it
 
 
 class ProcessEnds(msgspec.Struct, AsDataclass, frozen=True):

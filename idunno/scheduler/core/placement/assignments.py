@@ -167,7 +167,8 @@ def assignment_of(record: ModelRecord, *, is_untried: bool = False, replaces: in
 
 
 def _later_mark(assignment: Assignment) -> tuple[int, ...]:
-    """Empty for an assignment that 0.7.0 can express, so that its leaders compute the same hash."""
+    """What the hash covers beyond that of 0.7.0. Without sleep or a deploy it is empty, so that a
+    leader of that release computes the same hash. Otherwise the assignments are only sent again."""
     mark = assignment.sleep_after_s, assignment.replaces
     return mark if any(mark) else ()
 
