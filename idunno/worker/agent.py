@@ -366,7 +366,7 @@ class Agent:
         held = [work.held_with_times for work in self._running.values()]
         size_of = self.loader.memory.size_of_next
         loaded = [
-            LoadedModel(*key, size_of(key), one.load_ms, host.cost.query_us, not one.is_loaded, one.processes)
+            LoadedModel(*key, size_of(key), one.load_ms, host.cost.query_us, not one.is_loaded, one.started)
             for key, one in self.loader.memory.take_report()
             if (host := self._hosts.get(key)) is not None
         ]

@@ -43,6 +43,7 @@ class Step(NamedTuple):
 
     can_load: bool = False  # add the record of its process now
     unload: tuple[Key, ...] = ()  # unload these, then call again
+    drain: tuple[Key, ...] = ()  # give these no new tasks, until a step no longer names them
     spare: tuple[Key, ...] = ()  # stop a process of each of these, then call again
     again_ms: int | None = None  # otherwise call again at this time, or when something has changed
 
@@ -120,12 +121,9 @@ def _harmless_surplus(rivals: Mapping[Key, Model], missing: int) -> tuple[Key, .
 
 def _unload(rivals: Mapping[Key, Model], victims: Sequence[Key]) -> Step | None:
     """Those with tasks drain first."""
-    busy = [rivals[key] for key in victims if rivals[key].tasks]
-    for one in busy:
-        one.draining = True
-    if not victims:
-        return None
-    return Step() if busy else Step(unload=tuple(victims))
+    if busy := tuple(key for key in victims if rivals[key].tasks):
+        return Step(drain=busy)
+    return Step(unload=tuple(victims)) if victims else None
 
 
 def _harm(one: Model, now_ms: int, *, is_replaced: bool) -> Harm:

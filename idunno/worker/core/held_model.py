@@ -73,6 +73,11 @@ class Model(msgspec.Struct):
         return self.count("waiting", "starting", "serving")
 
     @property
+    def started(self) -> int:
+        """Those of them that no longer wait for memory."""
+        return self.count("starting", "serving")
+
+    @property
     def is_loaded(self) -> bool:
         return any(one.state == "serving" for one in self.records)
 
@@ -106,7 +111,9 @@ class Model(msgspec.Struct):
         return sum(self.bytes_of(one) for one in self.records if one.state not in ("standby", "waiting"))
 
     def bytes_of(self, process: ProcessRecord) -> int:
-        return max(self.need, process.expected_bytes, process.measured_bytes)
+        """An app with state counts as measured, so that none is ended for a rounded-up need."""
+        is_exact = self.is_single and process.state == "serving" and process.measured_bytes > 0
+        return max(0 if is_exact else self.need, process.expected_bytes, process.measured_bytes)
 
     def unfilled_bytes(self, process: ProcessRecord) -> int:
         """What a process is still expected to take of the machine's free memory."""

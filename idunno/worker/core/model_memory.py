@@ -24,7 +24,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -299,9 +299,10 @@ class ModelMemory:
             return step
         return Step() if self._gpu_free(gpu) < self._gpu_free_later(gpu) and self._gpu_free(gpu) < 0 else None
 
-    def cancel_draining(self) -> None:
-        for model in self.resident.values():
-            model.draining = False
+    def drain(self, keys: Collection[Key], instead_of: Collection[Key] = ()) -> None:
+        """As in Step."""
+        for key in filter(self.resident.__contains__, (*instead_of, *keys)):
+            self.resident[key].draining = key in keys
 
     def fits(self, key: Key, available: int, size: int = 0) -> bool:
         """Whether the model can be loaded, or have one process more, without unloading another.

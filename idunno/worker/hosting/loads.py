@@ -83,6 +83,7 @@ class ModelLoader:
         self.on_sleeper_changed: Callable[[], None] = lambda: None
         self.standby, self.ends = Standby(), ProcessEnds()
         self._measured_at_ms, self._measured_bytes = -MEASURED_AGE_MAX_MS, 0
+        self._replaced: set[Key] = set()  # unloaded for a new version, and not loaded since
         self._contents: dict[Key, Content] = {}
         self.restarts = Counter[str]()  # by model, as in ModelUsage
         self.failures: dict[Key, SetupFailure] = {}  # each stays until its version has loaded
@@ -161,6 +162,7 @@ class ModelLoader:
         """The worker does not hold the model any more, and its processes have ended."""
         if self._hosts.get(key) is host:
             del self._hosts[key], self._contents[key]
+            self._replaced.discard(key)
             self.idle.set_spare(key, None)
             self.idle_changed.set()
             self.memory.drop(key)
@@ -205,6 +207,7 @@ class ModelLoader:
         self.memory.on_loaded(key, self.now_ms(), load_ms, is_stepwise=is_stepwise)
         self.idle_changed.set()
         self.has_loaded.set()
+        self._replaced.discard(key)
         self.failures.pop(key, None)
 
     def room(self) -> int:
@@ -219,6 +222,11 @@ class ModelLoader:
         """Whether its load leaves no memory for another version of the model."""
         model = self.memory.models[key]
         return model.replaces in model.displaced or self.memory.displaces(key, self.available())
+
+    def to_restore(self) -> list[Key]:
+        """The versions that have made way for one that did not take over."""
+        orphans = (key for key in self._replaced if not self.memory.successors(key))
+        return sorted(key for key in orphans if not self.memory.models[key].may_sleep)
 
     def displaced_by(self, host: ModelHost) -> list[Key]:
         return self.memory.models[host.key].displaced if self._hosts.get(host.key) is host else []
@@ -349,6 +357,7 @@ class ModelLoader:
 
     async def _take_steps(self, key: Key | None, next_step: Callable[[], Step | None]) -> None:
         """Stop processes, without waiting for their exit. `key`: the model that needs memory."""
+        draining: tuple[Key, ...] = ()
         try:
             while True:
                 changed = self._changed
@@ -356,6 +365,10 @@ class ModelLoader:
                 step = next_step()
                 if step is None or step.can_load:
                     return
+                self.memory.drain(step.drain, instead_of=draining)
+                if step.drain != draining:
+                    draining = step.drain
+                    self.notify()
                 reason = reasons.GROWTH if key is None else reasons.memory_for(*key)
                 stopped = [self._hosts[other].shed_process(reason) for other in step.spare]
                 stopped += [self._evict(other, key, reason) for other in step.unload]
@@ -363,7 +376,7 @@ class ModelLoader:
                     left_s = RECHECK_S if step.again_ms is None else (step.again_ms - self.now_ms()) / 1000
                     await is_set_within(changed, min(max(0.0, left_s), RECHECK_S))
         finally:
-            self.memory.cancel_draining()
+            self.memory.drain((), instead_of=draining)
             self.notify()
 
     def _evict(self, victim: Key, key: Key | None, reason: Reason) -> bool:
@@ -371,6 +384,8 @@ class ModelLoader:
         successors = self.memory.successors(victim, key)
         if not self._hosts[victim].unload(reasons.REPLACED if successors else reason):
             return False
+        if successors:
+            self._replaced.add(victim)
         for successor in successors:
             self.memory.models[successor].displaced.append(victim)
         if key is not None and not successors and self.memory.models[victim].is_single:

@@ -89,8 +89,10 @@ class Checks(Truth):
             return "it has unsaved files"
         if now_s() < app.ordered_s + 1 and (app.sleep_after_s or app.earlier_sleep_after_s):
             return ""  # the worker may have decided just before that command
-        if app.keep or not app.sleep_after_s:
-            return "it is kept" if app.keep else "it has no setting to sleep"
+        if app.keep and process.key[1] == app.serving:
+            return "it is kept"
+        if not app.sleep_after_s:
+            return "it has no setting to sleep"
         active_s = max(process.last_request_s, process.task_ends_s, process.computes_until_s)
         is_idle = now_s() >= active_s + app.sleep_after_s - SAMPLING_S
         return "" if is_idle else f"it was active until {active_s:.2f}"

@@ -131,9 +131,9 @@ class Worker:
             step = self.memory.shrink(now_ms, PLENTY) if is_loaded else self.memory.make_room(key, now_ms, PLENTY)
             for other in step.unload if step is not None else ():
                 end(self.memory, other, self.memory.models[other].processes)
+            self.memory.drain(step.drain if step else (), instead_of=list(self.memory.resident))
             if step is None or step.can_load:
                 self.loads.popleft()
-                self.memory.cancel_draining()
                 if not is_loaded:
                     self._load(key)
             elif not step.unload:

@@ -73,7 +73,8 @@ def test_a_model_with_tasks_stays_ten_loading_times_and_then_takes_no_new_ones()
     assert made.make_room(key("b"), 1_500, PLENTY) == Step(again_ms=2_000)
     assert made.begin(key("a"), 1_600)
     made.end(key("a"), 1_700)
-    assert made.make_room(key("b"), 2_000, PLENTY) == Step()
+    assert made.make_room(key("b"), 2_000, PLENTY) == Step(drain=(key("a"),))
+    made.drain([key("a")])
     assert not made.begin(key("a"), 2_001)  # this task waits: it is b's turn
     made.end(key("a"), 2_100)
     assert made.make_room(key("b"), 2_100, PLENTY) == Step(unload=(key("a"),))
@@ -91,8 +92,8 @@ def test_who_waits_no_longer_lets_the_others_go_on() -> None:
     made = memory(GB, a=GB, b=GB)
     load(made, "a", 0)
     assert made.begin(key("a"), 0)
-    assert made.make_room(key("b"), 60_000, PLENTY) == Step()
-    made.cancel_draining()
+    made.drain([key("a")])
+    made.drain((), instead_of=[key("a")])
     assert made.begin(key("a"), 60_001)
 
 
