@@ -146,9 +146,10 @@ class Proofs:
         self._calls.skip(host.key)  # unless a call follows
         if host.state == "ready" and host.processes.idle:
             process = host.processes.idle[-1]
-            process.is_taken = True  # unlike a task, this does not count as a use of the model
+            process.is_taken = True
             try:
-                await self._calls.call(record, process.runner, host.timed_signature)
+                with self._loader.holding(host.key):
+                    await self._calls.call(record, process.runner, host.timed_signature)
             finally:
                 host.processes.give_back(process)
         return True

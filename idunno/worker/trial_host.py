@@ -47,9 +47,10 @@ class TrialHost(ModelHost):
     async def _try(self, call: Call, *, was_worker: bool, must_load: bool) -> None:
         await self.setup.install()
         failure = self._loader.failures.get(self.key)
-        is_costly = bool(self.restarts.settings.ports or self.restarts.settings.links or self.sleep_after_s)
+        has_effects = bool(self.restarts.settings.ports or self.restarts.settings.links)
+        needs_cause = has_effects or bool(self.sleep_after_s)  # it is loaded only after a failure here
         is_proved = self._loader.is_proved(self.key) and not must_load
-        if self.assignment.has_one_process or is_proved or (is_costly and not was_worker):
+        if self.assignment.has_one_process or is_proved or (needs_cause and not was_worker):
             return
         if (process := await self._reserve(was_worker=was_worker)) is None:
             if was_worker and failure is not None:

@@ -8,7 +8,8 @@ Rule 3: A model that the scheduler wants kept loses one process at a time.
 Rule 4: Once an online request has waited REQUEST_WAIT_MS for its model, the models that block it
         stay only as long as they took to load.
 Rule 5: A stepwise model stays while it has online requests, since each may take minutes.
-Rule 6: No app loses its state for memory that a stateless one, which is still loading, can give.
+Rule 6: No app loses its state for growth that is only expected, nor for memory that a stateless
+        one can give once it has loaded.
 """
 
 from __future__ import annotations
@@ -46,6 +47,9 @@ class Step(NamedTuple):
     drain: tuple[Key, ...] = ()  # give these no new tasks, until a step no longer names them
     spare: tuple[Key, ...] = ()  # stop a process of each of these, then call again
     again_ms: int | None = None  # otherwise call again at this time, or when something has changed
+
+
+WAIT: Final = Step()
 
 
 class Victim(NamedTuple):
@@ -86,21 +90,24 @@ def plan(
     *,
     size_of: Callable[[Model], int] = lambda one: one.staying_bytes,
     stays: Key | None = None,
+    expected: int = 0,
 ) -> Step | None:
     """The next step towards `missing` more bytes. None: no rival can give any now. `stays`: a
-    model that may lose only surplus processes."""
+    model that may lose only surplus processes. `expected`: the part of `missing` that is only for
+    expected growth."""
     if spare := _harmless_surplus(rivals, missing):
         return Step(spare=spare)
     loading_bytes = sum(size_of(one) for one in rivals.values() if one.is_starting and not one.is_single)
     victims: list[Key] = []
     for key, harm, since_ms in order:
         one = rivals[key]
-        if missing <= 0:
+        has_state = harm >= Harm.STATE_THAT_SLEEPS
+        if missing <= (expected if has_state else 0):
             break
         if one.lingering or one.count("serving") > max(1, one.tasks):
             return _unload(rivals, victims) or Step(spare=(key,))
-        if harm >= Harm.STATE_THAT_SLEEPS and missing <= loading_bytes:
-            return _unload(rivals, victims) or Step()
+        if has_state and missing - expected <= loading_bytes:
+            return _unload(rivals, victims) or WAIT
         if key != stays:
             if since_ms > now_ms:
                 return Step(again_ms=since_ms)

@@ -30,6 +30,9 @@ class ProcessRecord(Protocol):
     def has_long_work(self) -> bool: ...
 
     @property
+    def is_lingering(self) -> bool: ...
+
+    @property
     def is_leaving(self) -> bool: ...
 
 
@@ -42,7 +45,6 @@ class Model(msgspec.Struct):
     last_bytes: int = 0  # what its last process had grown to
     gpu_need: int = 0  # bytes on its device; 0: it runs on the CPU
     gpu: Gpu | None = None  # on which they were reserved last
-    load_unreported: bool = False  # it was loaded since the last report
     draining: bool = False  # it is unloaded as soon as its running tasks are done
     is_dozing: bool = False  # whether it sleeps is being decided
     tasks: int = 0  # tasks that use it now
@@ -89,7 +91,7 @@ class Model(msgspec.Struct):
     @property
     def lingering(self) -> int:
         """The processes that an economy has stopped, and that still finish long work."""
-        return sum(one.state == "stopping" and not one.is_leaving for one in self.records)
+        return sum(one.is_lingering for one in self.records)
 
     @property
     def has_long_work(self) -> bool:

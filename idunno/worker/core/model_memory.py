@@ -33,7 +33,7 @@ from idunno.base.errors import ModelFailed, NoRoom, NotReady
 from idunno.models.hosted.devices import WHOLE, DeviceUse, Gpu, estimate_gpu_memory
 from idunno.scheduler.core.placement.load_costs import MEMORY_BASE, estimate_memory, format_size
 from idunno.worker.core import eviction
-from idunno.worker.core.eviction import Step, Victim
+from idunno.worker.core.eviction import WAIT, Step, Victim
 from idunno.worker.core.held_model import ONLINE_MS, Model, ProcessRecord
 from idunno.worker.core.held_model import Key as Key
 
@@ -65,6 +65,7 @@ class ModelMemory:
         self.models: dict[Key, Model] = {}
         self.resident: dict[Key, Model] = {}  # those with processes: few, of perhaps thousands
         self.versions: dict[str, list[Key]] = {}  # the keys of `models`, by name
+        self._unreported: dict[Key, Model] = {}  # loaded since the last report
         self._measured_needs: dict[Key, int] = {}  # also of models that are no longer assigned
         self._claimed = Counter[str]()  # the bytes of each card that containers have now
 
@@ -93,6 +94,7 @@ class ModelMemory:
     def drop(self, key: Key) -> None:
         """The model is not held any more, and has no process."""
         self.resident.pop(key, None)
+        self._unreported.pop(key, None)
         if self.models.pop(key, None) is not None:
             self.versions[key[0]].remove(key)
             if not self.versions[key[0]]:
@@ -147,9 +149,16 @@ class ModelMemory:
         gpu, gpu_left = self._gpu_room(key)
         if self.models[key].gpu_need and gpu is None:
             raise NotReady(f"containers have reserved the GPUs of this worker, and leave no room for {key[0]}")
+        size = self.size_of_next(key)
         step = self._plan_load(key, -gpu_left, now_ms, gpu)
-        step = step or self._plan_load(key, self.size_of_next(key) - self._free_later(available), now_ms)
-        return step or Step(can_load=True)  # there is room, or nothing else can be unloaded
+        if step is None:
+            growth = size - self.models[key].need
+            step = self._plan_load(key, size - self._free_later(available), now_ms, expected=growth)
+        return Step(can_load=True) if step is None else step  # there is room, or nothing else can go
+
+    def size_to_reserve(self, key: Key, available: int) -> int:
+        """The bytes for a load that `make_room` has allowed. It may have no room to grow."""
+        return max(self.models[key].need, min(self.size_of_next(key), self._free_later(available)))
 
     def size_of_next(self, key: Key) -> int:
         """The bytes that a further process of the model is expected to grow to."""
@@ -157,12 +166,13 @@ class ModelMemory:
         grown = max([model.last_bytes, *(one.measured_bytes for one in model.records if one.state == "serving")])
         return max(model.need, min(grown, self.limit))
 
-    def may_start(self, key: Key, process: ProcessRecord, available: int) -> bool:
-        """Whether a process that waits has its memory, or no stop under way will free any."""
+    def may_start(self, key: Key, process: ProcessRecord, now_ms: int, available: int) -> bool:
+        """Whether a process that waits has its memory. A target need not, since a caller that stops
+        may be waiting for it."""
         model = self.models[key]
         has_room = self._free_now(available) >= model.bytes_of(process)
         has_gpu = model.gpu is None or self._gpu_free(model.gpu) >= 0
-        return (has_room and has_gpu) or not self.has_leaving
+        return has_gpu and (has_room or bool(self.waiting_callers(key, now_ms)))
 
     @property
     def has_leaving(self) -> bool:
@@ -233,18 +243,18 @@ class ModelMemory:
         versions = self.versions.get(old[0], ())
         return [key for key in versions if self.models[key].replaces == old and (key == loading or self._stays(key))]
 
-    def _plan_load(self, key: Key, missing: int, now_ms: int, gpu: Gpu | None = None) -> Step | None:
+    def _plan_load(self, key: Key, missing: int, now_ms: int, gpu: Gpu | None = None, expected: int = 0) -> Step | None:
         """Plan to free bytes for this model: of `gpu`, or else of the machine. None: nothing is
-        missing, or nothing can be freed."""
+        missing, or nothing can be freed. `expected`: as in eviction.plan."""
         if missing <= 0:
             return None
         rivals = {other: one for other, one in self._rivals_of(key, now_ms).items() if gpu in (None, one.gpu)}
         if is_replaced := bool(self.successors(key)):
             rivals = {other: one for other, one in rivals.items() if not one.is_single}
         order = self._in_order(rivals, now_ms, key)
-        step = eviction.plan(rivals, order, missing, now_ms, size_of=_measure_of(gpu))
-        must_wait = is_replaced or any(one.is_starting for one in rivals.values())
-        return step or (Step() if must_wait else None)
+        step = eviction.plan(rivals, order, missing, now_ms, size_of=_measure_of(gpu), expected=expected)
+        is_in_the_way = is_replaced or any(one.is_starting for one in rivals.values())
+        return WAIT if step is None and is_in_the_way and missing > expected else step
 
     def _plan_shrink(
         self, rivals: Mapping[Key, Model], missing: int, now_ms: int, gpu: Gpu | None = None
@@ -252,9 +262,9 @@ class ModelMemory:
         if missing <= 0:
             return None
         order = self._in_order(rivals, now_ms)
-        sharing = {key for key, one in self.resident.items() if gpu in (None, one.gpu) and not one.is_pinned}
-        is_all = set(filter(self._stays, sharing)) == {victim.key for victim in order}
-        last = order[-1].key if order and is_all else None
+        users = [one for one in self.resident.values() if gpu in (None, one.gpu) and one.staying and not one.is_pinned]
+        may_end_all = bool(order) and len(order) == len(users)
+        last = order[-1].key if may_end_all else None
         return eviction.plan(rivals, order, missing, now_ms, size_of=_measure_of(gpu), stays=last)
 
     def _rivals_of(self, key: Key, now_ms: int) -> dict[Key, Model]:
@@ -297,7 +307,7 @@ class ModelMemory:
         """The next step that makes models leave what a container has claimed; None: done."""
         if step := self._plan_load(key, -self._gpu_free_later(gpu), now_ms, gpu):
             return step
-        return Step() if self._gpu_free(gpu) < self._gpu_free_later(gpu) and self._gpu_free(gpu) < 0 else None
+        return WAIT if self._gpu_free(gpu) < min(0, self._gpu_free_later(gpu)) else None
 
     def drain(self, keys: Collection[Key], instead_of: Collection[Key] = ()) -> None:
         """As in Step."""
@@ -341,9 +351,10 @@ class ModelMemory:
             self.resident[key] = model
 
     def on_loaded(self, key: Key, now_ms: int, load_ms: int, *, is_stepwise: bool = False) -> None:
-        model = self.models[key]
+        """Call this before its first process serves, which ends the wait of its requests."""
+        model = self._unreported[key] = self.models[key]
         model.is_stepwise = is_stepwise
-        model.load_unreported, model.was_kept = True, False
+        model.was_kept = False
         model.load_ms, model.loaded_ms, model.used_ms = max(1, load_ms), now_ms, now_ms
         if model.requested_ms is not None:  # or the next load would evict it before it has responded
             model.online_ms, model.requested_ms = now_ms, None
@@ -393,10 +404,9 @@ class ModelMemory:
 
     def take_report(self) -> list[tuple[Key, Model]]:
         """The loaded models, and those that were loaded briefly since the last call."""
-        report = [(key, one) for key, one in self.models.items() if one.is_loaded or one.load_unreported]
-        for _, one in report:
-            one.load_unreported = False
-        return report
+        report, self._unreported = self._unreported, {}
+        report |= {key: one for key, one in self.resident.items() if one.is_loaded}
+        return sorted(report.items())
 
     def room(self, available: int) -> int:
         """The bytes that another model can have without unloading any."""
@@ -440,9 +450,7 @@ class ModelMemory:
         return [
             key
             for key, one in self.resident.items()
-            if (one.is_starting or one.tasks or now_ms - one.used_ms < CALLER_MS)
-            and one.processes
-            and self._targets(key[0])
+            if (one.is_starting or one.tasks or now_ms - one.used_ms < CALLER_MS) and self._targets(key[0])
         ]
 
     def _gpu_free(self, gpu: Gpu) -> int:
@@ -463,7 +471,8 @@ class ModelMemory:
             large_enough = (gpu for gpu in self.gpus if 0 < model.gpu_need <= self._unclaimed(gpu))
             gpu = max(large_enough, key=self._gpu_free_later, default=None)
         left = 0 if gpu is None else self._gpu_free_later(gpu)
-        return gpu, left if self._stays(key) and gpu is not None else left - model.gpu_need
+        is_counted = gpu is not None and self._stays(key)
+        return gpu, left - (0 if is_counted else model.gpu_need)
 
 
 def _measure_of(gpu: Gpu | None) -> Callable[[Model], int]:

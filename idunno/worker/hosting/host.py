@@ -81,6 +81,7 @@ class ModelHost:
     ) -> None:
         self.assignment, self.state, self.error = assignment, "fetching", ""
         self.latest = assignment  # only its fields that may change are read
+        self.is_assigned = True  # False: it only finishes its tasks
         self.error_is_final = False  # the set-up would fail on every other worker too
         self.error_recurs = False  # it would fail again on this one
         self.signature: Signature | None = None  # None: the model's runtime has no signatures
@@ -99,7 +100,7 @@ class ModelHost:
         self.load_ms = self._load_began_ms = 0  # of the last load
         self.used_ms = 0  # when a task last ended, or it was last woken
         self._memory_failures = 0  # consecutive loads that found no memory
-        self._successor: Process | None = None  # the reservation for a restart
+        self._successor: Process | None = None  # has the memory of a lost process, for the restart
         self._recovery_needed = asyncio.Event()
 
     @property
@@ -112,10 +113,11 @@ class ModelHost:
 
     def update(self, assignment: Assignment) -> None:
         """The scheduler has sent the assignment again."""
-        has_slept, self.latest = bool(self.sleep_after_s), assignment
+        may_no_longer_sleep = self.sleep_after_s and not assignment.sleep_after_s
+        self.latest = assignment
         self.setup.update(assignment)
         self._loader.on_assignment(self)
-        if has_slept:
+        if may_no_longer_sleep:
             self.preload()
 
     @property
@@ -143,6 +145,7 @@ class ModelHost:
 
     @property
     def has_one_process(self) -> bool:
+        """Whether this worker runs at most one."""
         return self.setup.shares_cores or self.is_single
 
     @property
@@ -285,6 +288,7 @@ class ModelHost:
     async def load(self, process: Process, *, is_private: bool = False, replaces: Process | None = None) -> None:
         """Load the model into a process whose memory is reserved. If this raises, that is gone."""
         try:
+            await self.files.pin()
             await self._loader.admit(self.key, process)
             self.processes.start(process)
             self._load_began_ms = self._loader.now_ms()
@@ -332,7 +336,6 @@ class ModelHost:
     async def _load_into(
         self, process: Process, *, is_private: bool, replaces: Process | None, cards: Cards = NO_CARDS
     ) -> None:
-        await self.files.pin()
         turn = self.restarts.volumes.turn(self.key, self._replacer.give_up_volume, may_wait=not self.is_serving)
         async with turn, self._loader.gpu_for_load(self.key) as gpu:
             load = partial(self.starter.load, process, gpu, cards, is_private=is_private, replaces=replaces)
@@ -344,9 +347,10 @@ class ModelHost:
         self._loader.on_loaded(self.key, self.load_ms, is_stepwise=self.is_stepwise)
         self._step("loaded")
         if process.state == "stopping":  # it has lost its ports or its volume meanwhile
-            self._begin_restart()
+            self._begin_backoff("died")
         else:
             self.processes.serve(process)
+            self._drop_successor()
 
     # -- what its table reports --------------------------------------------------------------------
 
@@ -354,13 +358,18 @@ class ModelHost:
         self._loader.on_records_changed(self.key)
 
     def on_stopping(self, process: Process, reason: Reason) -> None:
+        """If it was the last one, a restart follows, for which its memory stays reserved."""
         if reason.cause == reasons.CRASH_CAUSE:
             self.crashes += 1
             self._loader.restarts[self.key[0]] += 1
         if process.has_served:  # a process that has died may have had a leak
             self._loader.memory.models[self.key].last_bytes = process.runner.memory_bytes if process.is_alive else 0
-        if self.state == "ready" and not self.processes.count:
-            self._begin_restart()
+        if self.processes.count or reason is reasons.NOT_NEEDED or self.state not in ("ready", "waking", "restarting"):
+            return
+        if reason is not reasons.VOLUME:  # which may be away for long
+            self._successor = self._loader.reserve_again(self.key)
+        if self.state == "ready":
+            self._begin_backoff("died")
 
     def on_exit(self, process: Process, reason: Reason) -> None:
         if process.child is not None and (process.has_served or reason is reasons.LOAD_FAILED):
@@ -463,7 +472,7 @@ class ModelHost:
             await self._tasks.join("wake", self._wake_if_it_fits)
             count -= 1
         if count and self.queue.may_grow:
-            with self._loader.using(self.key):
+            with self._loader.holding(self.key):
                 await for_each(range(count), lambda _: add(), count)
 
     async def _wake_if_it_fits(self) -> None:
@@ -482,41 +491,42 @@ class ModelHost:
                 await self.processes.stops_ended()
             process = await self._loader.reserve(self.key)
         except IdunnoError as error:
-            raise self._on_wake_failed(error, has_memory=False) from error
+            raise self._on_wake_failed(error) from error
         await self._wake_into(process)
 
     async def _wake_into(self, process: Process) -> None:
         try:
             await self.load_first(process)
         except IdunnoError as error:
-            raise self._on_wake_failed(error, has_memory=True) from error
+            raise self._on_wake_failed(error) from error
         self._memory_failures, self.used_ms = 0, self._loader.now_ms()
         self._on_loaded(process)
 
-    def _on_wake_failed(self, error: IdunnoError, *, has_memory: bool) -> NotReady:
+    def _on_wake_failed(self, error: IdunnoError) -> NotReady:
         """Schedule the recovery. Returns the error for those that wait."""
         if isinstance(error, VolumeBusy):
-            self._begin_restart()  # which waits for the volume
+            self._drop_successor()
+            self._begin_backoff("died")  # the restart waits for the volume
             return error
         if isinstance(error, NotReady | Exhausted):
-            self._memory_failures += 1
+            self._memory_failures += not self._loader.memory.successors(self.key)  # that is no fault
             if self._memory_failures >= RESTARTS_MAX:
                 self._loader.record_failure(self.key, str(error))
             self._begin_backoff("no memory")
+            self._drop_successor()
             if not self.processes.records:
                 self._let_go()
             return NotReady(str(error))
         if self.restarts.settings.health:  # each further attempt waits for the path again
             self._loader.record_failure(self.key, str(error))
         self.crashes += 1
-        self._begin_restart(has_memory=has_memory)
+        self._begin_backoff("died")
         return LoadFailed(f"model {self.assignment.model} could not be loaded: {without_lines(str(error))}")
 
-    def _begin_restart(self, *, has_memory: bool = True) -> None:
-        """The memory of the lost process stays reserved for its replacement."""
-        self._begin_backoff("died")
-        if has_memory and self.state == "restarting":
-            self._successor = self._loader.reserve_again(self.key)
+    def _drop_successor(self) -> None:
+        successor, self._successor = self._successor, None
+        if successor is not None:
+            self.processes.retire(successor, reasons.NOT_NEEDED)
 
     def _begin_backoff(self, event: str) -> None:
         if self.state != "closed":
@@ -531,7 +541,9 @@ class ModelHost:
                 await asyncio.sleep(backoff_s(self.crashes - 1))
             process, self._successor = self._successor, None
             try:
-                process = process or await self._loader.reserve(self.key)
+                if process is None:
+                    await self.restarts.volumes.wait(self.key)
+                    process = await self._loader.reserve(self.key)
                 await self.load_first(process)
                 self._on_loaded(process)
                 return
@@ -540,8 +552,6 @@ class ModelHost:
                 if failed == RESTARTS_MAX:
                     raise
                 self.crashes += 1
-                if process is not None:
-                    self._successor = self._loader.reserve_again(self.key)
 
     async def _end_all(self, reason: Reason) -> None:
         await self._loader.standby.end(self.key)

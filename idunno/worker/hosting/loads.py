@@ -120,8 +120,8 @@ class ModelLoader:
             return
         model, replaced = self.memory.models[key], host.latest.replaces
         model.is_single, model.replaces = host.is_single, (key[0], replaced) if replaced else None
-        if model.may_sleep != bool(host.sleep_after_s):
-            model.may_sleep = not model.may_sleep
+        if model.may_sleep != (may_sleep := bool(host.sleep_after_s)):
+            model.may_sleep = may_sleep
             self.idle.set_spare(key, None)  # only its own setting ends it, and it keeps no spare process
             self._recall(key)
         self.notify()
@@ -190,13 +190,15 @@ class ModelLoader:
         self.notify()
 
     @contextmanager
-    def using(self, key: Key) -> Iterator[None]:
-        """The model is not unloaded in this context, which counts as a task."""
-        self.memory.models[key].tasks += 1
+    def holding(self, key: Key) -> Iterator[None]:
+        """The model is not unloaded in this context. Unlike a task, that is no use of it."""
+        model = self.memory.models[key]
+        model.tasks += 1
         try:
             yield
         finally:
-            self.end(key)
+            model.tasks -= 1
+            self.notify()
 
     def on_records_changed(self, key: Key) -> None:
         self.memory.on_records_changed(key)
@@ -255,29 +257,32 @@ class ModelLoader:
 
     def reserve_again(self, key: Key) -> Process:
         """Reserve the memory that a process of the model leaves for its successor."""
-        return self._add_process(key, self.memory.size_of_next(key))
+        return self._add_process(key, self.memory.size_to_reserve(key, self.available()), is_successor=True)
 
-    def _add_process(self, key: Key, size: int) -> Process:
+    def _add_process(self, key: Key, size: int, *, is_successor: bool = False) -> Process:
         is_growth = size > self.memory.models[key].need  # else it would outlast an estimate that is too high
-        return self._hosts[key].processes.add(Process(expected_bytes=size if is_growth else 0))
+        process = Process(expected_bytes=size if is_growth else 0, is_successor=is_successor)
+        return self._hosts[key].processes.add(process)
 
     async def _reserve_in_time(self, key: Key) -> Process | None:
         self.collect_request_times()
-        # The model whose turn it is may be waiting for the memory of this one's caller.
-        turn = nullcontext() if self.memory.waiting_callers(key, self.now_ms()) else self._load_lock
-        if self.memory.successors(key) and not self.memory.fits_later(key, self.available()):
-            turn = nullcontext()  # it waits for the end of the deploy, which others need not
+        # The model whose turn it is may be waiting for the memory of this one's caller. A version
+        # that is being replaced may wait as long as the deploy, so others must not queue behind it.
+        skips_queue = self.memory.waiting_callers(key, self.now_ms()) or self.memory.successors(key)
+        turn = nullcontext() if skips_queue else self._load_lock
         try:
             async with asyncio.timeout(ROOM_S), turn:
                 await self.standby.end()
                 await self._take_steps(key, lambda: self.memory.make_room(key, self.now_ms(), self.available()))
-                return self._add_process(key, self.memory.size_of_next(key))
+                return self._add_process(key, self.memory.size_to_reserve(key, self.available()))
         except TimeoutError:
             return None
 
     async def admit(self, key: Key, process: Process) -> None:
         """Wait until the processes whose memory this one has reserved are gone."""
-        while self.memory.has_leaving and not self.memory.may_start(key, process, self.available()):
+        while not process.is_successor and self.memory.has_leaving:
+            if self.memory.may_start(key, process, self.now_ms(), self.available()):
+                return
             await is_set_within(self._changed, RECHECK_S)
 
     @asynccontextmanager
@@ -321,7 +326,8 @@ class ModelLoader:
     def record_need(self, key: Key, size: int) -> None:
         """Record the bytes of one of the model's processes, after a load or a task."""
         self.memory.record_need(key, size)
-        self.check_sizes()
+        self._hosts[key].processes.measure()
+        self._shrink_if_needed(has_grown=False)
 
     def check_sizes(self) -> None:
         """Measure all processes, and stop some if they have outgrown the memory."""
@@ -330,9 +336,11 @@ class ModelLoader:
         self._measured_bytes = sum(
             one.measured_bytes for model in self.memory.resident.values() for one in model.records
         )
+        self._shrink_if_needed(has_grown=self._measured_bytes >= before + GROWTH_BYTES_MIN)
+
+    def _shrink_if_needed(self, *, has_grown: bool) -> None:
         if (waiting := self.standby.key) is not None and not self.memory.fits(waiting, self.available()):
             self.standby.drop()
-        has_grown = self._measured_bytes >= before + GROWTH_BYTES_MIN
         is_short = self.memory.is_over_limit or (has_grown and self.memory.is_machine_short(self.available()))
         if is_short and (self._shrink_task is None or self._shrink_task.done()):
             self._shrink_task = begin(self._shrink(), "room for models that have grown")
@@ -373,6 +381,8 @@ class ModelLoader:
                 stopped = [self._hosts[other].shed_process(reason) for other in step.spare]
                 stopped += [self._evict(other, key, reason) for other in step.unload]
                 if not any(stopped):
+                    if key is None and not draining:  # loads must not wait; the next check goes on
+                        return
                     left_s = RECHECK_S if step.again_ms is None else (step.again_ms - self.now_ms()) / 1000
                     await is_set_within(changed, min(max(0.0, left_s), RECHECK_S))
         finally:

@@ -119,7 +119,7 @@ class ProcessQueue:
         if not self.may_grow or (process := self._loader.try_reserve(self._key)) is None:
             return
         try:
-            with self._loader.using(self._key):  # the model stays loaded, even if its tasks end first
+            with self._loader.holding(self._key):  # the model stays loaded, even if its tasks end first
                 await self._host.load_extra(process)
         except IdunnoError as error:
             log.warning("extra model process not started", extra={"model": self._key[0], "error": str(error)})
@@ -155,10 +155,10 @@ class ProcessQueue:
             while self._is_ready:
                 free = [one for one in self._processes.idle if not one.is_withdrawn]
                 if free and self._turns[0] is turn:
-                    process = max(free, key=lambda one: one.given_back)
+                    process = max(free, key=lambda one: one.idle_order)
                     process.is_taken, process.runner.task_threads = True, self._host.threads.for_task(process)
                     return process
-                if self.may_grow:
+                if self._turns[0] is turn and self.may_grow:
                     self._tasks.begin(self._grow_if_needed(), f"grow model {self._key[0]}")
                 await self._loader.wait_for_change()  # a task or a load ends
             raise self._host.not_ready()

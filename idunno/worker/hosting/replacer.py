@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from idunno.base.errors import ModelFailed
+from idunno.base.errors import ModelFailed, NotReady
 from idunno.base.tasks import for_each
 from idunno.models.hosted.stopping import WORK_S
 from idunno.worker.hosting.loads import ModelLoader
@@ -35,6 +35,8 @@ class Replacer:
         if old.state == "stopping":
             await self._processes.end([old], reason)
             return
+        if not host.is_assigned:
+            raise NotReady(f"model {host.key[0]} version {host.key[1]} is not held here any more")
         self._loader.standby.drop(host.key)  # it is as old, and has the same settings
         async with host.awake():
             if old.state != "serving":

@@ -120,8 +120,9 @@ class VersionSetup:
 
     async def fetch(self) -> PendingReplay | None:
         """Pin the files. Returns the replay that the version must pass."""
-        must_replay = self._prepare_replay if self._must_test_load else None
-        replay = await must_replay(*self._host.key) if must_replay else None
+        replay = None
+        if self._prepare_replay is not None and self._must_test_load:
+            replay = await self._prepare_replay(*self._host.key)
         await self._host.files.pin()
         return replay
 
@@ -172,13 +173,13 @@ class VersionSetup:
             async with self.private(process):
                 await self.example.run(process.runner, process.signature)
                 await self._store_signature(process)  # which is from before the rows
-            process = self._loader.reserve_again(host.key)
+                process = self._loader.reserve_again(host.key)
         if replay is not None and replay.has_rows and host.assignment.needs.gpus:
             return await self._replay_and_keep(process, replay)
         if replay is not None and replay.has_rows:
             async with self.private(process):
                 await self._replay_on(process, replay)
-            process = self._loader.reserve_again(host.key)
+                process = self._loader.reserve_again(host.key)
         host.queue.prepare_standby()
         await host.load_first(process)
         await self._store_signature(process)
@@ -193,10 +194,10 @@ class VersionSetup:
         if process.is_alive:
             process.runner.activate(process.signature)
             return process
+        successor = self._loader.reserve_again(host.key)
         await host.processes.end([process], reasons.CHECK_DONE)
-        process = self._loader.reserve_again(host.key)
-        await host.load_first(process)
-        return process
+        await host.load_first(successor)
+        return successor
 
     async def _replay_on(self, process: Process, replay: PendingReplay) -> None:
         """Raises VersionRefused."""

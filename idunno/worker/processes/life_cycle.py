@@ -51,6 +51,7 @@ class Process:
     child: Runner | None = None  # None until it is spawned
     expected_bytes: int = 0  # what its predecessors grew to
     measured_bytes: int = 0
+    is_successor: bool = False  # it has the memory of a process that is gone by its start
     threads: int = 0  # with which it was loaded
     is_main: bool = False  # it may use all cores
     revision: Revision | None = None  # its settings, once it has loaded
@@ -59,7 +60,7 @@ class Process:
     claims: ExitStack = field(default_factory=ExitStack)  # its ports and cards, until it exits
     is_taken: bool = False  # by a task, or by whatever else calls it
     is_withdrawn: bool = False  # no further task may take it
-    given_back: int = 0  # higher than that of each process that has been idle for longer
+    idle_order: int = 0  # higher than that of each process that has been idle for longer
     served_s: float | None = None  # since when, by the loop's clock
     reason: Reason | None = None  # why it stops
     is_gone: asyncio.Event = field(default_factory=asyncio.Event)
@@ -80,7 +81,7 @@ class Process:
 
     @property
     def has_long_work(self) -> bool:
-        return self.child is not None and self.child.has_long_work
+        return self.is_alive and self.runner.has_long_work
 
     @property
     def has_served(self) -> bool:
@@ -92,9 +93,14 @@ class Process:
         return self.reason is not None and self.reason.is_economy
 
     @property
+    def is_lingering(self) -> bool:
+        """Whether such a stop waits for long work, so that nobody knows when its memory is free."""
+        return self.is_patient and self.has_long_work
+
+    @property
     def is_leaving(self) -> bool:
-        """Whether its memory will soon be free."""
-        return self.state == "stopping" and not (self.is_patient and self.has_long_work)
+        """Whether it stops, and its memory will soon be free."""
+        return self.state == "stopping" and not self.is_lingering
 
 
 class Owner(Protocol):
@@ -168,7 +174,7 @@ class ProcessTable:
         idle = self.idle if len(self.serving) > 1 else []
         if reason.is_economy:
             return min(idle, key=lambda one: (one.is_main, one.has_long_work, one.runner.last_request_s), default=None)
-        lingering = [one for one in self.records if one.state == "stopping" and not one.is_leaving]
+        lingering = [one for one in self.records if one.is_lingering]
         return min(
             lingering + idle,
             key=lambda one: (one.has_long_work, one.is_idle, one.is_main, one.runner.last_request_s),
@@ -200,12 +206,14 @@ class ProcessTable:
     def serve(self, process: Process) -> None:
         """It has loaded, and takes tasks from now on."""
         self._step(process, "serving")
-        process.served_s, process.given_back = asyncio.get_running_loop().time(), next(self._serial)
+        process.served_s, process.idle_order = asyncio.get_running_loop().time(), next(self._serial)
         self._retire_if_dead(process)
 
     def give_back(self, process: Process) -> None:
         """Whoever had taken it is done."""
-        process.is_taken, process.given_back = False, next(self._serial)
+        if process.is_gone.is_set():
+            return
+        process.is_taken, process.idle_order = False, next(self._serial)
         self._retire_if_dead(process)
         self._owner.on_records_changed()
 

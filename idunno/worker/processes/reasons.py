@@ -33,7 +33,7 @@ NOT_STARTED: Final = Reason("needed", "cancelled", "its start was cancelled")
 LOAD_FAILED: Final = Reason("needed", "load", "its load has failed")
 VERSION_FAILED: Final = Reason("needed", "load", "its version could not be set up")
 TASK: Final = Reason("needed", "task", "a task has crashed it, timed out, or could not be cancelled")
-STANDBY: Final = Reason("needed", "standby", "it was a standby, and was not used")
+NOT_NEEDED: Final = Reason("needed", "unused", "it was prepared, and was not needed")
 
 SCALE_DOWN: Final = Reason("economy", "scale-down", "fewer processes were needed")
 IDLE: Final = Reason("economy", "idle", "it was idle, and loads quickly")

@@ -40,7 +40,7 @@ class _Awake:
     idleness: Idleness
     obstacle: str = ""
     try_after_ms: int = 0
-    is_tried: bool = False  # a task is putting it to sleep
+    is_being_tried: bool = False  # a task is putting it to sleep
 
 
 class SleepWatch:
@@ -70,14 +70,15 @@ class SleepWatch:
             if host is not None and host.sleep_after_s and host.state in ("ready", "restarting")
         }
         for host, awake in self._awake.items():
-            if self._is_due(host, awake, now_ms) and not awake.is_tried and now_ms >= awake.try_after_ms:
-                awake.is_tried = True
+            if self._observe(host, awake, now_ms) and not awake.is_being_tried and now_ms >= awake.try_after_ms:
+                awake.is_being_tried = True
                 self._background.begin(self._try_to_sleep(host, awake), f"sleep of model {host.key[0]}")
 
     def _obstacle_of(self, host: ModelHost) -> str:
         return self._awake[host].obstacle if host in self._awake and host.state == "ready" else ""
 
-    def _is_due(self, host: ModelHost, awake: _Awake, now_ms: int) -> bool:
+    def _observe(self, host: ModelHost, awake: _Awake, now_ms: int) -> bool:
+        """Note its latest work, and return whether it is time for it to sleep."""
         idleness, after_ms = awake.idleness, 1000 * host.sleep_after_s
         idleness.on_use(max(host.used_ms, host.processes.last_request_ms()))
         idleness.on_cpu({one: one.runner.cpu_s for one in host.processes.serving}, now_ms, after_ms)
@@ -109,11 +110,11 @@ class SleepWatch:
                 awake.try_after_ms = self._loader.now_ms() + INSPECT_AGAIN_MS
                 return
             for process, since_s in seen_s.items():
-                if not (process.is_idle and self._is_due(host, awake, self._loader.now_ms())):
+                if not (process.is_idle and self._observe(host, awake, self._loader.now_ms())):
                     return
                 await self._stop_if_idle(host, process, since_s)
         finally:
-            awake.is_tried = False
+            awake.is_being_tried = False
 
     async def _find_obstacle(self, host: ModelHost, processes: list[Process]) -> str:
         try:
@@ -132,9 +133,9 @@ class SleepWatch:
         finally:
             model.is_dozing = False
             host.processes.give_back(process)
-        if is_withdrawn and host.processes.active == [process]:
-            host.unload(reason)
-        elif is_withdrawn:
+        if is_withdrawn:
+            if host.processes.active == [process]:
+                host.unload(reason)
             host.processes.retire(process, reason)
 
     def _set_obstacle(self, awake: _Awake, obstacle: str) -> None:

@@ -128,7 +128,7 @@ class Standby:
     def _discard(self, prepared: _Prepared) -> None:
         async def end() -> None:
             await asyncio.wait(prepared.work)
-            await prepared.table.end([prepared.process], reasons.STANDBY)
+            await prepared.table.end([prepared.process], reasons.NOT_NEEDED)
 
         for task in prepared.work:
             task.cancel()
