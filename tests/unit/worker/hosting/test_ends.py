@@ -1,5 +1,6 @@
 """What a worker tells of the processes that it has stopped."""
 
+import pytest
 from msgspec.structs import replace
 
 from tests.support.worker import until
@@ -7,6 +8,7 @@ from tests.unit.worker.hosting.support import full_world, states
 from tests.unit.worker.support import Processes
 
 
+@pytest.mark.real_time
 async def test_a_deploy_announces_the_version_that_stops_first_and_no_state_is_lost(tmp_path):
     processes = Processes()
     async with full_world(tmp_path, processes, "ab", room_for=2) as w:
@@ -21,6 +23,7 @@ async def test_a_deploy_announces_the_version_that_stops_first_and_no_state_is_l
         assert (states(w)["a"], w.agent.lost_states()) == ("ready", [])
 
 
+@pytest.mark.real_time
 async def test_lost_state_and_crashes_are_remembered(tmp_path):
     processes = Processes()
     async with full_world(tmp_path, processes, "ab", room_for=1) as w:
