@@ -50,7 +50,6 @@ from idunno.scheduler.core.common.messages import (
     Demand,
     Demands,
     Lease,
-    LoadedModel,
     Poll,
     PollResponse,
     WorkerReport,
@@ -364,12 +363,6 @@ class Agent:
         self.context.slots.shares.on_poll()
         ready = [host.key for host in self._hosts.values() if host.is_serving]
         held = [work.held_with_times for work in self._running.values()]
-        size_of = self.loader.memory.size_of_next
-        loaded = [
-            LoadedModel(*key, size_of(key), one.load_ms, host.cost.query_us, not one.is_loaded, one.started)
-            for key, one in self.loader.memory.take_report()
-            if (host := self._hosts.get(key)) is not None
-        ]
         request = Poll(
             self._me,
             self._boot,
@@ -378,7 +371,7 @@ class Agent:
             held,
             self._assignments_mark,
             BUSY_POLL_S if self._running else POLL_S,
-            loaded,
+            self.loader.take_report(),
             self._config.memory_bytes,
             self.loader.room(),
             unconfined=self.code.unconfined,

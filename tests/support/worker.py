@@ -235,7 +235,7 @@ def lone_starter(assignment, runners, cores, folder):
     """A ProcessStarter whose host has only what a load reads."""
     host = SimpleNamespace(assignment=assignment, key=(assignment.model, assignment.version), folder=str(folder))
     host.is_single, host.signature = False, None
-    host.processes = ProcessTable(host.key, Mock(), Mock())
+    host.processes = ProcessTable(host.key, Mock())
     host.threads = ProcessThreads(host.processes, cores)
     host.setup = SimpleNamespace(signature_file=SimpleNamespace(with_digest=lambda signature: signature))
     return host, ProcessStarter(host, runners, VolumeAccess(), Standby())

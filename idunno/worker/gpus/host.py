@@ -16,10 +16,11 @@ from typing import Any, Final
 
 from idunno.base.errors import IdunnoError, NotReady
 from idunno.base.text import one_line
-from idunno.models.hosted.devices import NO_CARDS, Cards, Slot
+from idunno.models.hosted.devices import Cards, Slot
 from idunno.scheduler.core.common.messages import Assignment, ReplicaReport
 from idunno.scheduler.state.printed_lines import without_lines
-from idunno.worker.hosting.host import BACKOFF_MAX_S, ModelHost, backoff_s
+from idunno.worker.hosting.host import ModelHost
+from idunno.worker.hosting.recovery import BACKOFF_MAX_S, backoff_s
 from idunno.worker.processes import reasons
 from idunno.worker.processes.life_cycle import Process
 from idunno.worker.processes.reasons import Reason
@@ -66,6 +67,8 @@ class GpuHost(ModelHost):
             replica.slot, replica.is_assigned = slot, True
 
     def reports(self) -> list[ReplicaReport]:
+        for replica in filter(self._is_ready, self._replicas.values()):
+            replica.error = ""
         return [
             ReplicaReport(*self.key, number, self._is_ready(one), one.error, one.wants_restart)
             for number, one in self._replicas.items()
@@ -88,11 +91,13 @@ class GpuHost(ModelHost):
     def on_stopping(self, process: Process, reason: Reason) -> None:
         super().on_stopping(process, reason)
         if process.has_served and process.slot in self._replicas:
-            self._replicas[process.slot].start_after_ms = self._loader.now_ms() + int(backoff_s(self.crashes) * 1000)
+            self._replicas[process.slot].start_after_ms = self._loader.now_ms() + int(
+                backoff_s(self.recovery.crashes) * 1000
+            )
 
     @property
-    def _is_loading(self) -> bool:
-        return any(one.slot is not None and one.revision is None for one in self.processes.active)
+    def is_setting_up(self) -> bool:
+        return True  # a rollout waits for each replica
 
     # -- slots -------------------------------------------------------------------------------------
 
@@ -128,7 +133,7 @@ class GpuHost(ModelHost):
         elif process is None:
             del self._replicas[number]
         elif process.state == "serving":
-            replica.task = self._tasks.begin(self._replacer.retire(process, reasons.CARDS), "end a replica")
+            replica.task = self._tasks.begin(self.replacer.retire(process, reasons.CARDS), "end a replica")
 
     async def _start_in(self, replica: _Replica) -> None:
         try:
@@ -137,22 +142,18 @@ class GpuHost(ModelHost):
                 self.processes.retire(process, reasons.NOT_STARTED)
                 return
             process.slot = replica.slot.number
-            await self.load_extra(process)
+            await self.loads.load_extra(process)
         except IdunnoError as error:
             log.warning("replica not started", extra={"model": self.key[0], "error": str(error)})
             replica.error = one_line(without_lines(str(error)), characters_max=ERROR_CHARS_MAX)
             replica.start_after_ms = self._loader.now_ms() + int(BACKOFF_MAX_S * 1000)
 
-    async def _load_into(
-        self, process: Process, *, is_private: bool, replaces: Process | None, cards: Cards = NO_CARDS
-    ) -> None:
+    async def claim_cards(self, process: Process) -> Cards:
         replica = self._replicas.get(process.slot) if process.slot is not None else self._vacant()
         if replica is None or not replica.is_assigned:
             raise NotReady(f"model {self.key[0]} has no GPU reserved here for another process")
         process.slot, share = replica.slot.number, self.assignment.needs.gpu_memory
-        cards = await self._loader.claim_cards(self.key, replica.slot.cards, share, process.claims)
-        await super()._load_into(process, is_private=is_private, replaces=None, cards=cards)
-        replica.error = ""
+        return await self._loader.claim_cards(self.key, replica.slot.cards, share, process.claims)
 
     def _vacant(self) -> _Replica | None:
         vacant = [one for one in self._replicas.values() if one.is_assigned and self._process_in(one) is None]
@@ -174,7 +175,7 @@ class GpuHost(ModelHost):
             if replica.is_assigned:
                 await super()._replace(old, reason)
             else:
-                await self._replacer.retire(old, reasons.CARDS)
+                await self.replacer.retire(old, reasons.CARDS)
         finally:
             replica.wants_restart = False
 

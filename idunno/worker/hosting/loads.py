@@ -18,6 +18,7 @@ from idunno.base.tasks import begin, end, is_set_within
 from idunno.models.findings import Finding
 from idunno.models.hosted.devices import Cards, Gpu
 from idunno.models.hosted.stopping import STOP_TIMEOUT_MAX_S
+from idunno.scheduler.core.common.messages import LoadedModel
 from idunno.scheduler.state.printed_lines import without_lines
 from idunno.worker.core.eviction import Step
 from idunno.worker.core.idle_models import IdleModels, Spare, is_quick
@@ -211,6 +212,15 @@ class ModelLoader:
         self.has_loaded.set()
         self._replaced.discard(key)
         self.failures.pop(key, None)
+
+    def take_report(self) -> list[LoadedModel]:
+        """See Poll.loaded."""
+        size_of = self.memory.size_of_next
+        return [
+            LoadedModel(*key, size_of(key), one.load_ms, host.cost.query_us, not one.is_loaded, one.started)
+            for key, one in self.memory.take_report()
+            if (host := self._hosts[key]).is_assigned
+        ]
 
     def room(self) -> int:
         """See Poll.room."""

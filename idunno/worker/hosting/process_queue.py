@@ -69,7 +69,7 @@ class ProcessQueue:
         if (process := self._processes.find(runner)) is None:
             return
         if done:
-            self._host.forget_crashes()
+            self._host.on_work_done()
             if not runner.alive:
                 self._processes.retire(process, reasons.TASK)
             elif self._loader.now_ms() >= self._measured_at_ms + MEASURE_MS:
@@ -84,7 +84,7 @@ class ProcessQueue:
         if old is None or old.state == "stopping":  # whoever has stopped it starts the next one
             raise NotReady(f"the process of model {self._key[0]} was stopped here")
         self._loader.restarts[self._key[0]] += 1
-        return (await self._host.replace_in_place(old, reasons.TASK, is_taken=True)).runner
+        return (await self._host.loads.replace_in_place(old, reasons.TASK, is_taken=True)).runner
 
     async def store_batching(self, signature: Signature, runner: Runner) -> bool:
         """Store the signature with a task's batching decision, and return whether its outputs are
@@ -120,7 +120,7 @@ class ProcessQueue:
             return
         try:
             with self._loader.holding(self._key):  # the model stays loaded, even if its tasks end first
-                await self._host.load_extra(process)
+                await self._host.loads.load_extra(process)
         except IdunnoError as error:
             log.warning("extra model process not started", extra={"model": self._key[0], "error": str(error)})
             self._retry_at_ms = self._loader.now_ms() + RETRY_MS

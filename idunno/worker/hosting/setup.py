@@ -75,7 +75,8 @@ class VersionSetup:
         """For a client that waits for the deploy: a line with the step, or an empty one, and then
         one for each notice."""
         host = self._host
-        step = load_progress(host.loading_ms, host.restarts.settings.timeouts) or self._code.progress(*host.key)
+        loading_ms = host.loads.running_ms if host.is_setting_up else 0
+        step = load_progress(loading_ms, host.restarts.settings.timeouts) or self._code.progress(*host.key)
         if self._is_replaying:
             step = "trying the new version on recent rows"
         return "\n".join([step, *map(self._notice_of, self._loader.displaced_by(host))])
@@ -143,7 +144,7 @@ class VersionSetup:
     @asynccontextmanager
     async def private(self, process: Process) -> AsyncIterator[None]:
         """The context in which the process has the model, and serves nothing. It ends with it."""
-        await self._host.load(process, is_private=True)
+        await self._host.loads.load(process, is_private=True)
         try:
             yield
         finally:
@@ -181,7 +182,7 @@ class VersionSetup:
                 await self._replay_on(process, replay)
                 process = self._loader.reserve_again(host.key)
         host.queue.prepare_standby()
-        await host.load_first(process)
+        await host.loads.load_first(process)
         await self._store_signature(process)
         if replay is not None and not replay.has_rows:
             self.replay = replay.conclude(host.signature)
@@ -189,14 +190,14 @@ class VersionSetup:
 
     async def _replay_and_keep(self, process: Process, replay: PendingReplay) -> Process:
         host = self._host
-        await host.load_first(process, is_private=True)
+        await host.loads.load_first(process, is_private=True)
         await self._replay_on(process, replay)
         if process.is_alive:
             process.runner.activate(process.signature)
             return process
         successor = self._loader.reserve_again(host.key)
         await host.processes.end([process], reasons.CHECK_DONE)
-        await host.load_first(successor)
+        await host.loads.load_first(successor)
         return successor
 
     async def _replay_on(self, process: Process, replay: PendingReplay) -> None:

@@ -40,7 +40,7 @@ CODE_KINDS: Final = ("python", "mlflow")
 
 
 class ProcessStarter:
-    """The part of a host that does so."""
+    """The spawner of one host's processes."""
 
     def __init__(self, host: ModelHost, runners: WarmRunners, volumes: VolumeAccess, standby: Standby) -> None:
         self._host, self._runners, self._volumes, self.standby = host, runners, volumes, standby

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
@@ -110,17 +110,20 @@ class Owner(Protocol):
 
     def on_stopping(self, process: Process, reason: Reason) -> None: ...
 
+    def on_work_done(self) -> None:
+        """A process that has exited had online requests, so it was no crash loop."""
+        ...
+
     def on_exit(self, process: Process, reason: Reason) -> None:
         """Its record is removed by now."""
         ...
 
 
 class ProcessTable:
-    """The records of one version's processes on this worker. `on_requests` is called at the exit of
-    a process that has had online requests."""
+    """The records of one version's processes on this worker."""
 
-    def __init__(self, key: Key, owner: Owner, on_requests: Callable[[], None]) -> None:
-        self.key, self._owner, self._on_requests = key, owner, on_requests
+    def __init__(self, key: Key, owner: Owner) -> None:
+        self.key, self._owner = key, owner
         self.records: list[Process] = []
         self._serial = itertools.count(1)
         self._stops = Tasks()  # never cancelled, which would leave a process behind
@@ -260,7 +263,7 @@ class ProcessTable:
         if process.revision is not None:  # else its load may be repeated
             process.claims.close()
         if had_requests:
-            self._on_requests()
+            self._owner.on_work_done()
         self._retire_if_dead(process)
 
     def _retire_if_dead(self, process: Process) -> None:

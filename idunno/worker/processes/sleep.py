@@ -55,7 +55,7 @@ class SleepWatch:
 
     def reports(self) -> list[Sleeper]:
         return [
-            Sleeper(*host.key, host.is_asleep, host.load_ms, self._obstacle_of(host))
+            Sleeper(*host.key, host.is_asleep, host.loads.last_ms, self._obstacle_of(host))
             for host in self._hosts.values()
             if host.sleep_after_s and host.is_serving
         ]

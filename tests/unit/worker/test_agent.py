@@ -26,7 +26,7 @@ from idunno.scheduler.core.common.messages import (
 )
 from idunno.worker import agent
 from idunno.worker.child.factory import ChildFactory
-from idunno.worker.hosting import host, process_queue
+from idunno.worker.hosting import process_queue, recovery
 from idunno.worker.hosting.model_code import Unresolvable
 from idunno.worker.tasks import sources
 from tests.support.worker import EXAMPLES, assigned_models, held_tasks, labels, until
@@ -152,7 +152,7 @@ async def test_a_worker_whose_disk_refuses_leaves_the_tasks_to_others_for_a_whil
 async def test_a_dead_process_is_replaced_with_back_off_and_tasks_wait_at_the_scheduler(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(host, "BACKOFF_FIRST_S", 0.05)
+    monkeypatch.setattr(recovery, "BACKOFF_FIRST_S", 0.05)
 
     processes = Processes()
     async with world(tmp_path, processes) as w:

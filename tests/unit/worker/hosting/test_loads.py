@@ -10,7 +10,7 @@ import pytest
 
 from idunno.base.errors import ModelFailed, NotReady
 from idunno.scheduler.core.common.messages import Lease, LoadedModel
-from idunno.worker.hosting import host, loads, process_queue
+from idunno.worker.hosting import loads, process_queue, recovery
 from tests.support.worker import assigned_models, held_tasks, until
 from tests.unit.worker.hosting.support import NEED, full_world, states
 from tests.unit.worker.support import FakeRunner, Processes, World
@@ -93,7 +93,7 @@ async def test_a_model_that_finds_no_memory_gives_its_task_back_and_is_not_offer
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(loads, "ROOM_S", 0.1)
-    monkeypatch.setattr(host, "BACKOFF_FIRST_S", 0.2)
+    monkeypatch.setattr(recovery, "BACKOFF_FIRST_S", 0.2)
     processes = Processes()
     async with full_world(tmp_path, processes, "ab", room_for=1) as w:
         processes.automatic = False
@@ -110,7 +110,7 @@ async def test_a_model_that_finds_no_memory_gives_its_task_back_and_is_not_offer
 async def test_a_model_that_cannot_be_loaded_again_is_tried_and_then_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(host, "BACKOFF_FIRST_S", 0.01)
+    monkeypatch.setattr(recovery, "BACKOFF_FIRST_S", 0.01)
     processes = Processes()
     async with full_world(tmp_path, processes, "ab", room_for=1) as w:
         w.scheduler.lend(w.lease(0, model="a"))
@@ -262,7 +262,7 @@ async def test_a_version_that_comes_back_is_ready_only_when_one_worker_has_loade
 async def test_a_sleeping_model_that_needs_more_than_the_user_allows_is_reported_when_it_is_needed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(host, "BACKOFF_FIRST_S", 0.01)
+    monkeypatch.setattr(recovery, "BACKOFF_FIRST_S", 0.01)
     processes = Processes()
     async with full_world(tmp_path, processes, "ab", room_for=1, memory_is_strict=True) as w:
         processes.memory_bytes = 3 * NEED  # unlike on the worker that made its contract

@@ -9,18 +9,18 @@ from typing import TYPE_CHECKING
 from idunno.base.errors import ModelFailed, NotReady
 from idunno.base.tasks import for_each
 from idunno.models.hosted.stopping import WORK_S
-from idunno.worker.hosting.loads import ModelLoader
-from idunno.worker.hosting.runner import Runner
 from idunno.worker.processes import reasons
 from idunno.worker.processes.life_cycle import Process
 from idunno.worker.processes.reasons import Reason
 
 if TYPE_CHECKING:
     from idunno.worker.hosting.host import ModelHost
+    from idunno.worker.hosting.loads import ModelLoader
+    from idunno.worker.hosting.runner import Runner
 
 
 class Replacer:
-    """The part of a host that does so. A process first finishes its task and its requests."""
+    """The replacements of one host's processes. Each first finishes its task and requests."""
 
     def __init__(self, host: ModelHost, loader: ModelLoader) -> None:
         self._host, self._processes, self._loader = host, host.processes, loader
@@ -44,7 +44,7 @@ class Replacer:
             if host.restarts.stops_first:
                 await self._stop_and_start(old, reason)
             elif new := await self._reserve_beside():
-                await host.load_extra(new, replaces=old)
+                await host.loads.load_extra(new, replaces=old)
                 await self.retire(old, reason)
             elif host.restarts.error:
                 raise ModelFailed(host.restarts.error)
@@ -97,7 +97,7 @@ class Replacer:
         if not self._loader.has_room_for(key):
             await self._loader.evict_idle_for(key)
         if process := self._loader.try_reserve(key):
-            await self._host.load_extra(process)
+            await self._host.loads.load_extra(process)
 
     async def _retire_for_speed(self, outdated: list[Process]) -> None:
         """Whether each may end is known only once its task has."""
@@ -111,4 +111,4 @@ class Replacer:
 
     async def _stop_and_start(self, old: Process, reason: Reason) -> None:
         if await self._host.queue.withdraw(old):
-            await self._host.replace_in_place(old, reason)
+            await self._host.loads.replace_in_place(old, reason)

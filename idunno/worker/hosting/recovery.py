@@ -1,0 +1,158 @@
+"""Gives a version that is set up a process again: when it is woken, and when its last one is lost.
+
+Rule 1: A process that dies, busy or idle, is replaced with backoff. While the model has no process,
+        its tasks are returned to the scheduler, where any worker can take them. The same applies
+        during the backoff after a load found no memory.
+Rule 2: A failure to restart is reported after RESTARTS_MAX consecutive attempts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import TYPE_CHECKING, Final
+
+from idunno.base.errors import Exhausted, IdunnoError, LoadFailed, NotReady
+from idunno.scheduler.state.printed_lines import without_lines
+from idunno.worker.hosting.loads import ModelLoader
+from idunno.worker.hosting.volume_access import VolumeBusy
+from idunno.worker.processes import reasons
+from idunno.worker.processes.life_cycle import Process
+from idunno.worker.processes.reasons import Reason
+
+if TYPE_CHECKING:
+    from idunno.worker.hosting.host import ModelHost
+
+log = logging.getLogger("idunno.worker")
+
+BACKOFF_FIRST_S: Final = 0.5
+BACKOFF_MAX_S: Final = 30.0
+RESTARTS_MAX: Final = 3
+
+
+def backoff_s(failures: int) -> float:
+    return min(BACKOFF_MAX_S, BACKOFF_FIRST_S * 2.0 ** min(failures, 16))
+
+
+class Recovery:
+    """The wakes and restarts of one host."""
+
+    def __init__(self, host: ModelHost, loader: ModelLoader) -> None:
+        self._host, self._key, self._processes, self._loader = host, host.key, host.processes, loader
+        self.crashes = 0  # consecutive ones, with no completed task or request in between
+        self._memory_failures = 0  # consecutive loads that found no memory
+        self._successor: Process | None = None  # has the memory of a lost process, for the restart
+        self._is_needed = asyncio.Event()
+
+    async def run(self) -> None:
+        """Recover from each failure. Raises the error of a restart that has failed for good."""
+        while True:
+            await self._is_needed.wait()
+            self._is_needed.clear()
+            if self._host.state == "waiting for memory":
+                await asyncio.sleep(backoff_s(self._memory_failures))
+                self._host.step("retry")
+            else:
+                await self._restart()
+
+    def on_stopping(self, reason: Reason) -> None:
+        """If that was the last process, a restart follows, for which its memory stays reserved."""
+        if reason.cause == reasons.CRASH_CAUSE:
+            self.crashes += 1
+            self._loader.restarts[self._key[0]] += 1
+        needs_process = self._host.state in ("ready", "waking", "restarting")
+        if self._processes.count or not needs_process or reason is reasons.NOT_NEEDED:
+            return
+        if reason is not reasons.VOLUME:  # which may be away for long
+            self._successor = self._loader.reserve_again(self._key)
+        if self._host.state == "ready":
+            self._begin_backoff("died")
+
+    def on_loaded(self, process: Process) -> None:
+        self._loader.on_loaded(self._key, self._host.loads.last_ms, is_stepwise=self._host.is_stepwise)
+        self._host.step("loaded")
+        if process.state == "stopping":  # it has lost its ports or its volume meanwhile
+            self._begin_backoff("died")
+        else:
+            self._processes.serve(process)
+            self._drop_successor()
+
+    async def wake_if_it_fits(self) -> None:
+        """As `wake`, for a load that nothing waits for, and that must evict nothing."""
+        if self._host.is_asleep and (process := self._loader.try_reserve(self._key)) is not None:
+            self._host.step("needed")
+            await self._wake_into(process)
+
+    async def wake(self) -> None:
+        """Load the model again. On failure, schedule the recovery and raise NotReady."""
+        if self._host.state != "asleep":  # it has changed since this task was begun
+            raise self._host.not_ready()
+        self._host.step("needed")
+        try:
+            if (
+                self._host.has_one_process or self._host.restarts.stops_first
+            ):  # else it may start beside one that still stops
+                await self._processes.stops_ended()
+            process = await self._loader.reserve(self._key)
+        except IdunnoError as error:
+            raise self._on_wake_failed(error) from error
+        await self._wake_into(process)
+
+    async def _wake_into(self, process: Process) -> None:
+        try:
+            await self._host.loads.load_first(process)
+        except IdunnoError as error:
+            raise self._on_wake_failed(error) from error
+        self._memory_failures, self._host.used_ms = 0, self._loader.now_ms()
+        self.on_loaded(process)
+
+    def _on_wake_failed(self, error: IdunnoError) -> NotReady:
+        """Schedule the recovery. Returns the error for those that wait."""
+        if isinstance(error, VolumeBusy):
+            self._drop_successor()
+            self._begin_backoff("died")  # the restart waits for the volume
+            return error
+        if isinstance(error, NotReady | Exhausted):
+            self._memory_failures += not self._loader.memory.successors(self._key)  # that is no fault
+            if self._memory_failures >= RESTARTS_MAX:
+                self._loader.record_failure(self._key, str(error))
+            self._begin_backoff("no memory")
+            self._drop_successor()
+            if not self._processes.records:
+                self._host.let_go()
+            return NotReady(str(error))
+        if self._host.restarts.settings.health:  # each further attempt waits for the path again
+            self._loader.record_failure(self._key, str(error))
+        self.crashes += 1
+        self._begin_backoff("died")
+        return LoadFailed(f"model {self._key[0]} could not be loaded: {without_lines(str(error))}")
+
+    def _drop_successor(self) -> None:
+        successor, self._successor = self._successor, None
+        if successor is not None:
+            self._processes.retire(successor, reasons.NOT_NEEDED)
+
+    def _begin_backoff(self, event: str) -> None:
+        if self._host.state != "closed":
+            self._loader.memory.on_restart(self._key)
+            self._host.step(event)
+            self._is_needed.set()
+
+    async def _restart(self) -> None:
+        """Start a process, in up to RESTARTS_MAX attempts. Raises the error of the last one."""
+        for failed in range(1, RESTARTS_MAX + 1):
+            if self.crashes:  # a process that we killed ourselves is replaced at once
+                await asyncio.sleep(backoff_s(self.crashes - 1))
+            process, self._successor = self._successor, None
+            try:
+                if process is None:
+                    await self._host.restarts.volumes.wait(self._key)
+                    process = await self._loader.reserve(self._key)
+                await self._host.loads.load_first(process)
+                self.on_loaded(process)
+                return
+            except IdunnoError as error:
+                log.warning("model not restarted", extra={"model": self._key[0], "error": str(error)})
+                if failed == RESTARTS_MAX:
+                    raise
+                self.crashes += 1
