@@ -25,6 +25,8 @@ _FILES: Final = re.compile(
     r"|(.*[._-])?(caches?(\.[\w-]+)?|logs?(\.(txt|jsonl))?)"
 )
 """A table such as audit_log.db or log.csv counts as data."""
+_GRADIO_TEMPORARY: Final = re.compile(r"(.*/)?gradio/[\da-f]{40,64}/[^/]+")
+"""Gradio's copy of an upload or a result. In the sandbox, TMPDIR has no name that shows that."""
 _GENERATED: Final = re.compile(r"[\d_-]+|.*[\da-f]{8}.*")
 """The name of a folder for one day, session or collection."""
 _SYSTEM_FOLDERS: Final = ("/etc", "/opt", "/home", "/var/lib", "/usr/local")
@@ -32,6 +34,8 @@ _SYSTEM_FOLDERS: Final = ("/etc", "/opt", "/home", "/var/lib", "/usr/local")
 
 def is_data(path: str) -> bool:
     """Whether the relative path is not that of a log, a cache or a temporary file."""
+    if _GRADIO_TEMPORARY.fullmatch(path):
+        return False
     *folders, name = path.lower().split("/")
     return not _FILES.fullmatch(name) and not any(map(_FOLDERS.fullmatch, folders))
 

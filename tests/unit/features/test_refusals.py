@@ -28,6 +28,12 @@ def test_data_is_a_loss(path):
     assert is_data(path)
 
 
+def test_of_gradios_files_only_the_temporary_ones_are_no_loss():
+    assert not is_data(f"gradio/{'5e' * 32}/seven.png")
+    assert is_data(".gradio/flagged/input/69f86d1a7a705de8da55/seven.png")
+    assert is_data("gradio/app.db")
+
+
 @pytest.mark.parametrize(
     "path",
     ["app.log", "app.log.2026-01-01", "Logs/a.txt", "a/__pycache__/a.nbi", ".cache/a", "hf_cache/a", "tmpa1b2c3d_.wav"],
