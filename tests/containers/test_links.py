@@ -49,3 +49,24 @@ def test_links_reach_only_their_targets_from_start_to_stop(cluster, gateway, bus
     cluster.command("undeploy", "caller", "--yes")
     until(lambda: "called /stop" in cluster.command("logs", "--model", "called"), "the call at its stop")
     cluster.command("undeploy", "called", "--yes")
+
+
+@pytest.mark.lengthy
+def test_a_link_wakes_its_target_and_outwaits_a_load_that_is_longer_than_its_timeout(
+    cluster, gateway, busybox, tmp_path
+):
+    api = write_files(tmp_path / "api", {"app.py": "import time\ntime.sleep(4)\n" + API})
+    page = write_files(tmp_path / "page", PAGE)
+    cluster.command("config", "sleeper", "--sleep-after", "1s", "--request-timeout", "2")
+    cluster.command("deploy", "sleeper", str(api), "--web", "app:app")
+    cluster.command("config", "waker", "--sleep-after", "1s", "--link", "backend=sleeper:8000")
+    cluster.command("deploy", "waker", str(page), "--container", timeout_s=300)
+
+    def are_asleep():
+        return {"sleeper", "waker"} <= {row["model"] for row in cluster.json("models") if row["asleep"]}
+
+    until(are_asleep, "the sleep of both", timeout_s=60)
+    assert requests.get(f"{gateway}/web/waker/", timeout=60).text == "page after api /start"
+    until(are_asleep, "their next sleep", timeout_s=60)
+    for name in ("waker", "sleeper"):
+        cluster.command("undeploy", name, "--yes")
