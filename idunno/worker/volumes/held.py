@@ -17,7 +17,7 @@ from functools import partial
 from typing import Final
 
 from idunno.base.errors import IdunnoError
-from idunno.base.tasks import Tasks, is_set_within
+from idunno.base.tasks import Tasks, is_set_within, until_beat_s
 from idunno.coordinator.state_machine.schema.volumes import OpenVolume, ReportVolume
 from idunno.coordinator.state_machine.state.registry import ERROR_MAX
 from idunno.sandbox.host.limits import DISK_RESERVE
@@ -150,7 +150,8 @@ class HeldVolume:
                 self._on_error(error)
             with suppress(IdunnoError):  # it is repeated
                 await self._report()
-            await is_set_within(self.changed, CHECK_S if self._is_open or not self._error else FIRST_COPY_S)
+            pause_s = until_beat_s(CHECK_S) if self._is_open or not self._error else FIRST_COPY_S
+            await is_set_within(self.changed, pause_s)
 
     async def _open(self) -> None:
         holding, folder, cluster = self.holding, self.holding.folder, self.holding.machine.roster.cluster

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, ModelFailed, NotLeader
 from idunno.base.ids import Index, NodeId
-from idunno.base.tasks import is_set_within
+from idunno.base.tasks import is_set_within, until_beat_s
 from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.schema.effects import Effect, ModelChanged
 from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of
@@ -53,7 +53,7 @@ class VolumeMoves:
                 if self._leading() is not None:
                     await self._decide(volume)
             if self._machine.volumes.records():
-                await is_set_within(self._changed, CHECK_S)
+                await is_set_within(self._changed, until_beat_s(CHECK_S))
             else:
                 await self._changed.wait()
 
