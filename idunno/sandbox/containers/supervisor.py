@@ -14,6 +14,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Final
 
@@ -61,6 +62,7 @@ class Supervisor:
         """Returns when the runner has ended."""
         joined = [one for one in (self._enclosure.users.parent, self._network.inside) if one is not None]
         socket.send_fds(self._link, [b"\n"], joined)
+        self._inspect_image()
         lines = self._link.makefile("rb")
         if not (line := lines.readline()):
             return
@@ -74,6 +76,12 @@ class Supervisor:
         while lines.read1():
             pass
 
+    def _inspect_image(self) -> None:
+        """Begin that while the runner imports its modules, which shortens each start."""
+        thread = ThreadPoolExecutor(1)
+        self._inspection = thread.submit(creation.image_settings, self._enclosure, self._plan.image)
+        thread.shutdown(wait=False)
+
     def _run(self, start: Start) -> None:
         self._refusals = Refusals(self._plan.own, self._plan.ports, start.variables, Caller(*start.caller))
         try:
@@ -84,9 +92,10 @@ class Supervisor:
             return
         first, usage = creation.first_process(self._enclosure), UsageFile(self._plan.usage)
         self._meter = Meter(first, self._plan.scratch, usage, self._image.working_directory, self._links, self._caches)
-        _begin(self._meter.watch_processes)
+        saver = replaced_links.LinkSaver(list(self._links.values()))
+        _begin(self._meter.watch_processes, saver.check)
         _begin(self._meter.watch_files)
-        _begin(replaced_links.watch, list(self._links.values()))
+        _begin(saver.save_when_due)
         relayed = [os.fstat(one.fileno()).st_ino for one in inside]
         send(self._link, Started("", relayed, owners_variable(self._variable_names(start))))
         output.join()
@@ -120,7 +129,7 @@ class Supervisor:
     def _start(self, start: Start) -> threading.Thread:
         """Returns the thread that passes on the container's output."""
         enclosure = self._enclosure
-        self._image = creation.image_settings(enclosure, self._plan.image)
+        self._image = self._inspection.result()
         command = self._with_init(start) if start.has_init else start.command
         has_ports, linked = bool(self._plan.ports), [host for host, _, _ in self._plan.links]
         variables = container_defaults(self._variable_names(start), start.threads, os.cpu_count() or 1)

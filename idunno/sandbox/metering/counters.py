@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from idunno.sandbox.metering.pace import Counters, Storage
+from idunno.sandbox.metering.pace import ENTRY_BYTES, Counters, Storage
 
 GONE: Final = (FileNotFoundError, ProcessLookupError, PermissionError)
 """What reading the files of a process raises once it has ended, or during an exec or exit."""
@@ -25,11 +25,12 @@ _SHARED_RAM: Final = 6
 
 
 class CounterReader:
-    """`processes`: the enclosure's /proc. `scratch`: the folder with the container's own layer."""
+    """`processes`: the enclosure's /proc. `folders`: those in which the container's files count."""
 
-    def __init__(self, processes: Path, scratch: str) -> None:
+    def __init__(self, processes: Path, *folders: str) -> None:
         self._processes = os.open(processes, os.O_RDONLY)
-        self._scratch = os.open(scratch, os.O_RDONLY)
+        by_file_system = {os.stat(folder).st_dev: folder for folder in folders}
+        self._disks = [os.open(folder, os.O_RDONLY) for folder in by_file_system.values()]
         self._sysinfo, self._machine = ctypes.CDLL(None).sysinfo, (ctypes.c_ulong * _SYSINFO_WORDS)()
         self._held: dict[str, int] = {}
         self._rows: dict[str, bytes] = {}
@@ -59,9 +60,8 @@ class CounterReader:
         return written
 
     def storage(self) -> Storage:
-        disk = os.statvfs(self._scratch)
         self._sysinfo(self._machine)
-        return Storage((disk.f_blocks - disk.f_bfree) * disk.f_frsize, self._machine[_SHARED_RAM])
+        return Storage(sum(map(_used_bytes, self._disks)), self._machine[_SHARED_RAM])
 
     def _stat(self, name: str) -> bytes:
         """Empty if the process has ended."""
@@ -94,6 +94,11 @@ def counters_in(rows: dict[str, bytes]) -> Counters:
         threads += int(fields[17])
         pages += int(fields[21])
     return Counters(tuple(rows), ticks, threads, pages * mmap.PAGESIZE, faults * mmap.PAGESIZE)
+
+
+def _used_bytes(folder: int) -> int:
+    disk = os.statvfs(folder)
+    return (disk.f_blocks - disk.f_bfree) * disk.f_frsize + (disk.f_files - disk.f_ffree) * ENTRY_BYTES
 
 
 def _number_after(name: bytes, table: bytes) -> int:

@@ -19,14 +19,12 @@ from idunno.sandbox.caches.opened import OpenCaches
 from idunno.sandbox.child import namespaces
 from idunno.sandbox.child.container_usage import CHANGES_MAX, Change, Usage, UsageFile
 from idunno.sandbox.metering.counters import GONE, CounterReader
-from idunno.sandbox.metering.pace import PAUSE_FACTOR, FilesPace, MemoryPace, Work
+from idunno.sandbox.metering.pace import ENTRY_BYTES, PAUSE_FACTOR, FilesPace, MemoryPace, Work
 
 TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 SHARES_PAUSE_MAX_S: Final = 5.0
 GROWTH_BYTES: Final = 16 * 1024**2
 """After so much growth, shared pages are counted again at once: a fork only looks like growth."""
-ENTRY_BYTES: Final = 4 * 1024
-"""Charged for each file besides its content, so that the disk limit also bounds their number."""
 _RESIDENT: Final = (b"RssAnon", b"RssShmem", b"VmSwap")
 _PROPORTIONAL: Final = (b"Pss_Anon", b"Pss_Shmem", b"SwapPss")
 
@@ -52,29 +50,35 @@ class Meter:
         self._working, self._kept, self._caches = os.path.normpath(working), kept, caches
         self._first, self._processes, self._scratch, self._file = first, first.parent, Path(scratch), file
         self._segments = _open_segments(first)
-        self._reader = CounterReader(self._processes, scratch)
+        self._reader = CounterReader(self._processes, scratch, *([caches.plan.folder] if caches else []))
         self._files_pace = FilesPace(self._reader.storage, self._reader.written_bytes)
         self._files_due = threading.Semaphore(0)
         self._asked = 0  # the node's last request for the changes
         self._stored_bytes = self._memory_file_bytes = 0
         self._shared_bytes = self._mapped_bytes = self._resident_then = 0
         self._shared_due_s = 0.0
-        self._reported = Usage()
+        self._of_processes = (0.0, 0, 0)  # their CPU time, memory and threads, as in Usage
+        self._reporting = threading.Lock()
 
-    def watch_processes(self) -> None:
-        """Never returns."""
+    def watch_processes(self, on_reading: Callable[[], None]) -> None:
+        """Never returns. `on_reading` is a quick check that thus needs no timer of its own."""
         work, memory_pace, memory = Work(), MemoryPace(), 0
         while True:
             counters, now_s = self._reader.counters(), time.monotonic()
             work.add(counters.ticks)
             before = memory
-            if memory_pace.begin_if_due(counters, work, now_s) or not memory:
+            is_measured = memory_pace.begin_if_due(counters, work, now_s) or not memory
+            if is_measured:
                 memory = self._memory_bytes()
             lasting = min(before, memory)  # a child of vfork briefly shows all of its parent's
-            self._report(work.ticks / TICKS_PER_S, lasting, counters.threads)
+            of_processes = work.ticks / TICKS_PER_S, lasting, counters.threads
+            if is_measured or of_processes != self._of_processes:
+                self._of_processes = of_processes
+                self._report()
             asked_before, self._asked = self._asked, self._file.asked()
             if self._files_pace.begin_if_due(work, now_s) or self._asked != asked_before:
                 self._files_due.release()
+            on_reading()
             time.sleep(memory_pace.interval_s)
 
     def watch_files(self) -> None:
@@ -86,19 +90,20 @@ class Meter:
             self._file.write_answered(asked)
             if self._caches is not None:
                 self._caches.measure(self._reader.written_bytes())
+            self._report()
             self._files_pace.end(time.thread_time() - before_s, time.monotonic())
 
     def has_open(self, paths: Container[str]) -> bool:
         """Whether any process has one of these files open now."""
         return any(name in paths for files in self._of_each(_open_files) for name in files.values())
 
-    def _report(self, cpu_s: float, memory_bytes: int, threads: int) -> None:
-        unmapped = max(0, self._memory_file_bytes - self._mapped_bytes)
-        cached = (self._caches.size_bytes, self._caches.excess_bytes) if self._caches else (0, 0)
-        usage = Usage(cpu_s, memory_bytes + unmapped, threads, self._stored_bytes, *cached)
-        if usage != self._reported:
-            self._file.write(usage)
-            self._reported = usage
+    def _report(self) -> None:
+        """Each thread reports what it has found at once."""
+        with self._reporting:
+            cpu_s, memory_bytes, threads = self._of_processes
+            unmapped = max(0, self._memory_file_bytes - self._mapped_bytes)
+            cached = (self._caches.size_bytes, self._caches.excess_bytes) if self._caches else (0, 0)
+            self._file.write(Usage(cpu_s, memory_bytes + unmapped, threads, self._stored_bytes, *cached))
 
     def _memory_bytes(self) -> int:
         """Pages that forked workers share count once."""

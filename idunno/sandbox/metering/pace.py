@@ -32,6 +32,10 @@ FILES_PAUSE_MAX_S: Final = 3.0
 PAUSE_FACTOR: Final = 500
 REST_FACTOR: Final = 5_000
 """A slow measurement is repeated after this multiple of its CPU time: at work, and at rest."""
+REST_MAX_S: Final = 120.0
+"""For what no counter shows, such as hard links, or growth that other programs' deletions hide."""
+ENTRY_BYTES: Final = 4 * 1024
+"""Charged for each file besides its content, so that the disk limit also bounds their number."""
 
 
 class Counters(NamedTuple):
@@ -47,7 +51,7 @@ class Counters(NamedTuple):
 class Storage(NamedTuple):
     """The bytes in use on the whole machine. Files can grow almost without CPU time."""
 
-    disk: int = 0
+    disk: int = 0  # with ENTRY_BYTES for each inode
     memory_files: int = 0
 
 
@@ -136,7 +140,7 @@ class FilesPace:
         return pause_s if work.ticks == self._ticks_then else min(FILES_PAUSE_MAX_S, pause_s)
 
     def _has_rested(self, now_s: float) -> bool:
-        return now_s >= self._ended_s + max(REST_S, self._cost_s * REST_FACTOR)
+        return now_s >= self._ended_s + min(max(REST_S, self._cost_s * REST_FACTOR), REST_MAX_S)
 
     def _has_storage_moved(self) -> bool:
         now, then = self._storage(), self._storage_then

@@ -26,8 +26,12 @@ class WatchedLink:
         self._warned: set[str] = set()
         self._one_at_a_time = threading.Lock()
 
+    @property
+    def is_replaced(self) -> bool:
+        return not os.path.islink(self._link) and os.path.lexists(self._link)
+
     def save_replacement(self) -> None:
-        if os.path.islink(self._link) or not os.path.lexists(self._link):
+        if not self.is_replaced:
             return
         try:
             with self._one_at_a_time:
@@ -78,6 +82,26 @@ def watch(links: Sequence[WatchedLink]) -> None:
         time.sleep(CHECK_S)
         for link in links:
             link.save_replacement()
+
+
+class LinkSaver:
+    """As `watch`, for a process in which another thread wakes often enough, and calls `check`."""
+
+    def __init__(self, links: Sequence[WatchedLink]) -> None:
+        self._links, self._is_due = links, threading.Event()
+
+    def check(self) -> None:
+        for link in self._links:
+            if link.is_replaced:
+                self._is_due.set()
+
+    def save_when_due(self) -> None:
+        """Never returns. It needs its own thread, because a large file takes seconds."""
+        while True:
+            self._is_due.wait()
+            self._is_due.clear()
+            for link in self._links:
+                link.save_replacement()
 
 
 def held(path: Path) -> Path:

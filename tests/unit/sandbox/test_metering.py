@@ -3,12 +3,15 @@
 import os
 import subprocess
 import sys
+import threading
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from idunno.sandbox.metering import counters, pace
 from idunno.sandbox.metering.pace import Counters, FilesPace, MemoryPace, Storage, Work
+from idunno.sandbox.volumes.replaced_links import LinkSaver, WatchedLink
 
 MB = 1024**2
 READINGS_PER_S = round(1 / pace.INTERVAL_S)
@@ -105,6 +108,15 @@ def test_many_files_are_not_measured_for_a_tick_but_after_brief_work():
     assert container.run(pace.FILES_PAUSE_MAX_S)[1]
 
 
+def test_the_rest_has_a_limit_however_many_files_there_are():
+    container = Container(files_cost_s=0.5)
+    scans = 0
+    for _ in range(240):
+        container.add(ticks=1)
+        scans += len(container.run(1)[1])
+    assert scans == 2
+
+
 def test_growth_after_a_rest_is_soon_measured_a_second_time():
     first, second, third = Container(files_cost_s=0.1).run(5, ticks=20)[1]
     assert (first, second <= 0.6, third > 3) == (0, True, True)
@@ -132,6 +144,27 @@ def test_the_reader_sees_processes_come_and_go(tmp_path, monkeypatch, held_max):
         assert str(child.pid) in reader.counters().processes
     assert str(child.pid) not in reader.counters().processes
     assert reader.written_bytes() > 0
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
+def test_empty_files_count_on_each_file_system_once(tmp_path, monkeypatch):
+    reader = counters.CounterReader(Path("/proc"), str(tmp_path), str(tmp_path), "/proc")
+    disk = SimpleNamespace(f_blocks=9, f_bfree=9, f_frsize=512, f_files=5_000, f_ffree=4_000)
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "statvfs", lambda folder: disk)
+        assert reader.storage().disk == 2 * 1_000 * pace.ENTRY_BYTES
+
+
+def test_a_replaced_link_is_saved_after_a_check(tmp_path):
+    link, place, is_saved = tmp_path / "link", tmp_path / "place", threading.Event()
+    link.symlink_to(place)
+    saver = LinkSaver([WatchedLink(link, place, lambda warning: is_saved.set())])
+    threading.Thread(target=saver.save_when_due, daemon=True).start()
+    link.unlink()
+    link.write_text("new")
+    saver.check()
+    assert is_saved.wait(30)
+    assert place.read_text() == "new"
 
 
 def test_a_name_with_brackets_does_not_shift_the_fields():
