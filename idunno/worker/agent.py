@@ -526,7 +526,7 @@ class Agent:
                 await asyncio.wait(works)
             await host.close()
 
-        host.is_assigned = False
+        host.unassign()
         task = begin(close(), f"close model {host.assignment.model}")
         self._closing.add(task)
         task.add_done_callback(self._closing.discard)

@@ -54,6 +54,7 @@ class Model(msgspec.Struct):
     is_single: bool = False  # its process is the only one in the cluster
     may_sleep: bool = False
     replaces: Key | None = None  # the version that ends when this one serves
+    is_superseded: bool = False  # another version has taken over, or it is no longer assigned here
     displaced: list[Key] = []  # that one, and the apps with state, if they were ended for this load
     is_pinned: bool = False  # it runs on reserved GPUs
     is_stepwise: bool = False  # its open requests are polled, which keeps `online_ms` recent

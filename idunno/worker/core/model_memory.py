@@ -87,6 +87,8 @@ class ModelMemory:
         for one in map(self.models.__getitem__, self.versions.get(key[0], ())):
             if one.asked_ms is not None and one.asked_ms >= (model.asked_ms or 0):
                 model.asked_ms, model.pause_ms = one.asked_ms, one.pause_ms
+            if one.is_measured and not model.is_measured:  # a new version is mostly as large as the last
+                model.last_bytes = one.need
         self.drop(key)
         self.models[key] = model
         self.versions.setdefault(key[0], []).append(key)
@@ -238,6 +240,15 @@ class ModelMemory:
         held = sum(process.measured_bytes for one in self.resident.values() for process in one.staying)
         return self._plan_shrink(rivals, held - self.limit, now_ms) if self._strict else None
 
+    def set_replaces(self, key: Key, old: Key | None) -> None:
+        """`old` becomes None when this version serves, which is before the old one is withdrawn."""
+        model = self.models[key]
+        if old is not None:
+            model.is_superseded = False  # it is a rollback
+        elif model.replaces in self.models:
+            self.models[model.replaces].is_superseded = True
+        model.replaces = old
+
     def successors(self, old: Key, loading: Key | None = None) -> list[Key]:
         """The versions that are loaded to replace this one, and `loading` if it is to be."""
         versions = self.versions.get(old[0], ())
@@ -287,7 +298,7 @@ class ModelMemory:
             rivals,
             now_ms,
             requested_ms=min(request_times, default=None),
-            replaced=[key for key in rivals if self.successors(key, loading)],
+            replaced=[key for key, one in rivals.items() if one.is_superseded or self.successors(key, loading)],
             targets=self._targets(loading[0]) if loading else (),
         )
 
@@ -366,6 +377,8 @@ class ModelMemory:
             need = int(need * NEED_STEP)
         if model is None or (model.is_measured and need <= model.need):
             return
+        if not model.is_measured:
+            model.last_bytes = 0  # it was that of another version
         model.need, model.is_measured = need, True
         self._measured_needs[key] = need
         if len(self._measured_needs) > MEASURED_MAX:

@@ -77,6 +77,7 @@ class ModelHost:
         self.device: DeviceUse | None = None  # what its last load on a GPU found
         self.cost, self.files = RecentCost(), ModelFiles(cache)
         self._loader, self._local_path, self._on_change = loads, local_path, on_change
+        self._settings = settings
         self._tasks = HostTasks(self.key, self._on_task_failed)
         self.processes = ProcessTable(self.key, self)
         self.threads = ProcessThreads(self.processes, cores)
@@ -104,6 +105,11 @@ class ModelHost:
         self._loader.on_assignment(self)
         if may_no_longer_sleep:
             self.preload()
+
+    def unassign(self) -> None:
+        """It is closed once its tasks have ended."""
+        self.is_assigned = False
+        self._loader.on_assignment(self)
 
     @property
     def is_serving(self) -> bool:
@@ -291,6 +297,8 @@ class ModelHost:
 
     def on_exit(self, process: Process, reason: Reason) -> None:
         if process.child is not None and (process.has_served or reason is reasons.LOAD_FAILED):
+            if reason is reasons.UNASSIGNED:  # by now this node's log has the cause
+                reason = self._settings.why_unassigned(self.key)
             self._loader.ends.add(self.key, process.child.pid, reason, had_state=self.is_single)
         if not self.processes.records and self.state in ("asleep", "waiting for memory"):
             self.let_go()

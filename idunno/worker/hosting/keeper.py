@@ -64,7 +64,7 @@ class Keeper:
 
     def _scale(self, host: ModelHost, model: Model) -> None:
         if (more := min(model.kept, host.processes_max) - model.processes) > 0:
-            host.grow(more)
+            host.grow(more if model.is_loaded else 1)  # fewer may be wanted after that load
         reason = reasons.ONE_PROCESS if host.has_one_process else reasons.SCALE_DOWN
         while self._has_too_many(host, model):
             if not host.shed_process(reason):

@@ -120,7 +120,10 @@ class ModelLoader:
         if self._hosts.get(key := host.key) is not host:
             return
         model, replaced = self.memory.models[key], host.latest.replaces
-        model.is_single, model.replaces = host.is_single, (key[0], replaced) if replaced else None
+        model.is_single = host.is_single
+        model.is_superseded |= not host.is_assigned
+        if host.is_assigned:
+            self.memory.set_replaces(key, (key[0], replaced) if replaced else None)
         if model.may_sleep != (may_sleep := bool(host.sleep_after_s)):
             model.may_sleep = may_sleep
             self.idle.set_spare(key, None)  # only its own setting ends it, and it keeps no spare process
@@ -402,13 +405,14 @@ class ModelLoader:
     def _evict(self, victim: Key, key: Key | None, reason: Reason) -> bool:
         """Unload a model, and note whose deploy has to announce that."""
         successors = self.memory.successors(victim, key)
-        if not self._hosts[victim].unload(reasons.REPLACED if successors else reason):
+        is_replaced = bool(successors) or self.memory.models[victim].is_superseded
+        if not self._hosts[victim].unload(reasons.REPLACED if is_replaced else reason):
             return False
         if successors:
             self._replaced.add(victim)
         for successor in successors:
             self.memory.models[successor].displaced.append(victim)
-        if key is not None and not successors and self.memory.models[victim].is_single:
+        if key is not None and not is_replaced and self.memory.models[victim].is_single:
             self.memory.models[key].displaced.append(victim)
         return True
 

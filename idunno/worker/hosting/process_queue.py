@@ -158,7 +158,7 @@ class ProcessQueue:
                     process = max(free, key=lambda one: one.idle_order)
                     process.is_taken, process.runner.task_threads = True, self._host.threads.for_task(process)
                     return process
-                if self._turns[0] is turn and self.may_grow:
+                if self._turns[-1] is turn and self.may_grow:  # one waiter asks for all
                     self._tasks.begin(self._grow_if_needed(), f"grow model {self._key[0]}")
                 await self._loader.wait_for_change()  # a task or a load ends
             raise self._host.not_ready()

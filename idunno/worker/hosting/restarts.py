@@ -51,6 +51,9 @@ class SettingsSource:
         """Whether a process may still have these earlier settings."""
         return True
 
+    def why_unassigned(self, key: Key) -> Reason:
+        return reasons.UNASSIGNED
+
 
 class Restarts:
     """`replace` puts a new process in the place of one."""

@@ -20,7 +20,8 @@ class Reason(NamedTuple):
         return self.kind == "economy"
 
 
-UNASSIGNED: Final = Reason("ordered", "unassigned", "its version was replaced, stopped, removed or moved")
+UNASSIGNED: Final = Reason("ordered", "unassigned", "this worker no longer holds its version")
+STOPPED: Final = Reason("ordered", "stop", "a user has stopped the deployment")
 NODE_STOP: Final = Reason("ordered", "node-stop", "its node was stopped")
 SETTINGS: Final = Reason("ordered", "settings", "its settings have changed")
 RESTART: Final = Reason("ordered", "restart", "a user has restarted it")
@@ -43,6 +44,10 @@ MEMORY_CAUSE: Final = "memory"
 
 GROWTH: Final = Reason("needed", MEMORY_CAUSE, "the processes on its worker had outgrown the memory for models")
 REPLACED: Final = Reason("needed", "replaced", "there was no memory for both it and the version that replaces it")
+
+
+def superseded_by(version: int) -> Reason:
+    return Reason("ordered", "deploy", f"version {version} serves instead")
 
 
 def crash(how: str) -> Reason:

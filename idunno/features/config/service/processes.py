@@ -25,6 +25,8 @@ from idunno.worker.core.process_spec import ProcessSettings, Revision
 from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.restarts import SettingsSource
 from idunno.worker.hosting.volume_access import VolumeAccess
+from idunno.worker.processes import reasons
+from idunno.worker.processes.reasons import Reason
 
 READ_S: Final = 30.0
 
@@ -80,6 +82,14 @@ class ClusterSettings(SettingsSource):
             return False
         unset_ports = set(settings.ports).difference(ports_of(version))
         return not trust.ungranted(self._node.machine, version.owner, unset_ports)
+
+    def why_unassigned(self, key: Key) -> Reason:
+        serving = self._node.machine.registry.find(key[0])
+        if serving is not None and serving.configured.is_stopped:
+            return reasons.STOPPED
+        if serving is not None and serving.version != key[1]:
+            return reasons.superseded_by(serving.version)
+        return reasons.UNASSIGNED
 
     def _plain(self, version: ModelRecord) -> ProcessSettings:
         """Without the secrets. A setting that means nothing to the kind restarts no process."""

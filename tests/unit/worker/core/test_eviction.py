@@ -46,6 +46,21 @@ def test_a_deploy_takes_the_least_harm(loaded, replaces, victim):
     assert memory.make_room(NEW, LATER_MS, PLENTY) == Step(unload=(victim,))
 
 
+def test_the_old_version_still_goes_first_between_the_switch_and_its_withdrawal():
+    memory = worker(2 * GB, NOTES, OLD, NEW)
+    memory.set_replaces(NEW, OLD)
+    memory.set_replaces(NEW, None)
+    assert memory.shrink(LATER_MS, PLENTY) == Step(unload=(OLD,))
+
+
+def test_a_new_version_is_expected_to_be_as_large_as_the_one_that_it_replaces():
+    memory = worker(5 * GB // 2, NOTES, OLD)
+    memory.drop(NEW)
+    memory.hold(NEW, 0)
+    memory.set_replaces(NEW, OLD)
+    assert memory.make_room(NEW, LATER_MS, PLENTY) == Step(unload=(OLD,))
+
+
 def test_a_replaced_version_waits_for_its_successor_to_fail_and_ends_no_state():
     memory = worker(2 * GB, NOTES)
     memory.models[NEW].replaces = OLD
