@@ -19,7 +19,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import idunno
@@ -160,9 +160,10 @@ def current() -> SupervisedContainer:
     return _current
 
 
-def join(plan: ContainerPlan) -> None:
-    """Start the supervisor, and move this process into the container's network. Call it before
-    `confine`, and before any thread."""
+@contextmanager
+def joining(plan: ContainerPlan) -> Iterator[None]:
+    """The context during which the supervisor starts. At its end, this process moves into the
+    container's network. That must be before `confine`, and before any thread."""
     global _current
     ours, theirs = socket.socketpair()
     handed_over = {channel for _, _, channel in plan.links}.union(CardPlan(*plan.cards).held if plan.cards else ())
@@ -173,6 +174,7 @@ def join(plan: ContainerPlan) -> None:
         supervisor = subprocess.Popen(command, stdin=theirs.fileno(), stdout=subprocess.DEVNULL, pass_fds=inherited)
     for descriptor in handed_over:
         os.close(descriptor)
+    yield
     _, descriptors, _, _ = socket.recv_fds(ours, 1, 2)
     if not descriptors:
         raise SystemExit(supervisor.wait() or 1)  # it has printed why

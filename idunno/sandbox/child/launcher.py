@@ -89,12 +89,11 @@ def launch() -> None:
     if plan.container:
         from idunno.sandbox.child import container
 
-        container.join(container.ContainerPlan(*plan.container))
-        os.environ[HAS_CONTAINER] = "1"
-    if module != UNPACKER:
-        _prepare_imports(plan, package)
-    if not plan.environment:
-        importlib.import_module(module)
+        with container.joining(container.ContainerPlan(*plan.container)):
+            os.environ[HAS_CONTAINER] = "1"
+            _import_own_code(module, plan, package)  # meanwhile, which shortens each start
+    else:
+        _import_own_code(module, plan, package)
     for limit, most in ((resource.RLIMIT_CORE, 0), (resource.RLIMIT_FSIZE, plan.file_bytes_max)):
         hard = resource.getrlimit(limit)[1]
         resource.setrlimit(limit, (most if hard == resource.RLIM_INFINITY else min(most, hard),) * 2)
@@ -122,6 +121,14 @@ def launch() -> None:
     gc.freeze()
     gc.enable()
     entry.main()
+
+
+def _import_own_code(module: str, plan: Plan, package: str) -> None:
+    """Rule 3."""
+    if module != UNPACKER:
+        _prepare_imports(plan, package)
+    if not plan.environment:
+        importlib.import_module(module)
 
 
 def _prepare_imports(plan: Plan, package: str) -> None:

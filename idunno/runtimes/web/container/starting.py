@@ -136,6 +136,13 @@ class Startup:
                 return port
             if is_late or (not is_patient and self._choice.is_hopeless(answers, quiet_s)):
                 raise ModelFailed(self._choice.failure(answers, now_s - began_s, self._path))
+            await self._pause()
+
+    async def _pause(self) -> None:
+        """A probe that finds its server ready ends the pause, since a request may be waiting."""
+        if asking := [probe.task for probe in self._probes.values() if not probe.task.done()]:
+            await asyncio.wait(asking, timeout=STEP_S, return_when=asyncio.FIRST_COMPLETED)
+        else:
             await asyncio.sleep(STEP_S)
 
     def _answers(self) -> dict[int, Answer]:
