@@ -1,0 +1,1 @@
+"""Apps that sleep, and apps that take turns in a node's memory."""
