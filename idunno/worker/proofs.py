@@ -58,7 +58,7 @@ class Proofs:
 
     def uncalled(self) -> list[Key]:
         """The versions that have passed lately without a call."""
-        return [key for key in self._calls.uncalled() if self._wanted(key) and not self._has_passed_path(key)]
+        return [key for key in self._calls.uncalled() if self._is_uncalled(key)]
 
     def unproved(self) -> list[Key] | None:
         """The versions that have neither loaded nor failed yet. None: they are not known yet."""
@@ -153,6 +153,13 @@ class Proofs:
             finally:
                 host.processes.give_back(process)
         return True
+
+    def _is_uncalled(self, key: Key) -> bool:
+        """One that may sleep is never woken for a call, so there is nothing to tell."""
+        record = self._machine.registry.version(*key)
+        if record is None or record.configured.sleep_after:
+            return False
+        return self._wanted(key) is not None and not self._has_passed_path(key)
 
     def _has_passed_path(self, key: Key) -> bool:
         """Each load of a web app calls its health path, also one that comes after the proof."""

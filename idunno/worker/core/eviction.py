@@ -94,7 +94,7 @@ def plan(
 ) -> Step | None:
     """The next step towards `missing` more bytes. None: no rival can give any now. `stays`: a
     model that may lose only surplus processes. `expected`: the part of `missing` that is only for
-    expected growth."""
+    expected growth, or as a margin."""
     if spare := _harmless_surplus(rivals, missing):
         return Step(spare=spare)
     loading_bytes = sum(size_of(one) for one in rivals.values() if one.is_starting and not one.is_single)

@@ -44,8 +44,8 @@ MEASURED_MAX: Final = 10_000
 CALLER_MS: Final = 60_000
 """A caller counts as in use for this long after a request began, since its end is not reported."""
 MARGIN_BYTES_MAX: Final = 200 * 10**6
-"""When processes grow and the machine has less left, or a tenth of the limit, stateless models give
-way before the memory guard has to act."""
+"""Stateless models give way so that the machine has this much left, or an eighth of the limit. The
+memory guard acts when nothing is, and a spare process or the gateway takes some unannounced."""
 
 
 class ModelMemory:
@@ -62,6 +62,7 @@ class ModelMemory:
     ) -> None:
         self.gpus, self._targets = gpus, targets
         self.limit, self._strict = limit, strict
+        self._margin = min(MARGIN_BYTES_MAX, limit // 8)
         self.models: dict[Key, Model] = {}
         self.resident: dict[Key, Model] = {}  # those with processes: few, of perhaps thousands
         self.versions: dict[str, list[Key]] = {}  # the keys of `models`, by name
@@ -151,11 +152,11 @@ class ModelMemory:
         gpu, gpu_left = self._gpu_room(key)
         if self.models[key].gpu_need and gpu is None:
             raise NotReady(f"containers have reserved the GPUs of this worker, and leave no room for {key[0]}")
-        size = self.size_of_next(key)
         step = self._plan_load(key, -gpu_left, now_ms, gpu)
         if step is None:
-            growth = size - self.models[key].need
-            step = self._plan_load(key, size - self._free_later(available), now_ms, expected=growth)
+            needed = self.models[key].need - self._free_later(available)
+            wanted = self.size_of_next(key) - self._free_later(available - self._margin)
+            step = self._plan_load(key, wanted, now_ms, expected=wanted - needed)
         return Step(can_load=True) if step is None else step  # there is room, or nothing else can go
 
     def size_to_reserve(self, key: Key, available: int) -> int:
@@ -172,7 +173,7 @@ class ModelMemory:
         """Whether a process that waits has its memory. A target need not, since a caller that stops
         may be waiting for it."""
         model = self.models[key]
-        has_room = self._free_now(available) >= model.bytes_of(process)
+        has_room = self._free_now(available - self._margin) >= model.bytes_of(process)
         has_gpu = model.gpu is None or self._gpu_free(model.gpu) >= 0
         return has_gpu and (has_room or bool(self.waiting_callers(key, now_ms)))
 
@@ -203,7 +204,8 @@ class ModelMemory:
     def idle_victims(self, key: Key, now_ms: int, available: int, size: int = 0) -> tuple[Key, ...]:
         """The unused models to evict so that a kept one can have another process. Empty if it fits
         already, or if evicting them would not be enough. `size`: as in `fits`."""
-        left, victims = self._free_later(available) - (size or self.size_of_next(key)), list[Key]()
+        size, available = self._terms(key, size, available)
+        left, victims = self._free_later(available) - size, list[Key]()
         gpu, gpu_left = self._gpu_room(key)
         for other, _, _ in self._in_order(self._rivals_of(key, now_ms), now_ms, key):
             one = self.models[other]
@@ -327,18 +329,20 @@ class ModelMemory:
 
     def fits(self, key: Key, available: int, size: int = 0) -> bool:
         """Whether the model can be loaded, or have one process more, without unloading another.
-        `size`: that of the process, if not `size_of_next`."""
+        `size`: the bytes that are enough for a replacement, with no room to grow and no margin."""
         model = self.models[key]
         if model.gpu_need:
             gpu, left = self._gpu_room(key)
             if key in self.resident or gpu is None or min(left, self._gpu_free(gpu) - model.gpu_need) < 0:
                 return False
-        return self.room(available) >= (size or self.size_of_next(key))
+        size, available = self._terms(key, size, available)
+        return self.room(available) >= size
 
     def fits_later(self, key: Key, available: int, size: int = 0) -> bool:
         """Whether the stops under way leave room for that."""
         has_gpu = not self.models[key].gpu_need or (not self._stays(key) and self._gpu_room(key)[1] >= 0)
-        return has_gpu and self._free_later(available) >= (size or self.size_of_next(key))
+        size, available = self._terms(key, size, available)
+        return has_gpu and self._free_later(available) >= size
 
     def displaces(self, key: Key, available: int) -> bool:
         """Whether another version of the model cannot fit beside this one, whatever is evicted."""
@@ -433,6 +437,10 @@ class ModelMemory:
 
     # -- inside ------------------------------------------------------------------------------------
 
+    def _terms(self, key: Key, size: int, available: int) -> tuple[int, int]:
+        """The bytes of a further process, and those of the machine that it may take."""
+        return (size, available) if size else (self.size_of_next(key), available - self._margin)
+
     def _stays(self, key: Key) -> bool:
         return bool(self.models[key].staying)
 
@@ -457,7 +465,7 @@ class ModelMemory:
         return min(self.limit - self._staying_bytes(), available + self._leaving_bytes() - unfilled)
 
     def _machine_lacks(self, available: int) -> int:
-        return min(MARGIN_BYTES_MAX, self.limit // 10) - available - self._leaving_bytes()
+        return self._margin - available - self._leaving_bytes()
 
     def _callers_in_use(self, now_ms: int) -> list[Key]:
         return [

@@ -294,6 +294,7 @@ class ModelLoader:
     async def admit(self, key: Key, process: Process) -> None:
         """Wait until the processes whose memory this one has reserved are gone."""
         while not process.is_successor and self.memory.has_leaving:
+            self._refresh()
             if self.memory.may_start(key, process, self.now_ms(), self.available()):
                 return
             await is_set_within(self._changed, RECHECK_S)
@@ -368,6 +369,9 @@ class ModelLoader:
         self.collect_request_times()
         if self.now_ms() >= self._measured_at_ms + MEASURED_AGE_MAX_MS:
             self._measure()
+        for key, model in self.memory.resident.items():
+            if model.count("stopping"):  # what it has just freed must not count twice
+                self._hosts[key].processes.measure()
 
     async def _shrink(self) -> None:
         async with self._load_lock:

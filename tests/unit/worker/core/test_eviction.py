@@ -120,3 +120,8 @@ def test_a_target_does_not_wait_for_the_exit_of_a_caller_that_waits_for_it():
     stop(memory, OLD)
     assert memory.make_room(PLAIN, 5, PLENTY).can_load
     assert memory.may_start(PLAIN, start(memory, PLAIN, "waiting"), 5, PLENTY)
+
+
+@pytest.mark.parametrize(("neighbour", "step"), [(PLAIN, Step(unload=(PLAIN,))), (NOTES, Step(can_load=True))])
+def test_only_stateless_models_give_way_so_that_a_load_leaves_the_machine_a_margin(neighbour, step):
+    assert worker(10 * GB, neighbour).make_room(NEW, LATER_MS, GB + 10**6) == step
