@@ -62,7 +62,7 @@ class ModelMemory:
     ) -> None:
         self.gpus, self._targets = gpus, targets
         self.limit, self._strict = limit, strict
-        self._margin = min(MARGIN_BYTES_MAX, limit // 8)
+        self.margin = min(MARGIN_BYTES_MAX, limit // 8)
         self.models: dict[Key, Model] = {}
         self.resident: dict[Key, Model] = {}  # those with processes: few, of perhaps thousands
         self.versions: dict[str, list[Key]] = {}  # the keys of `models`, by name
@@ -155,7 +155,7 @@ class ModelMemory:
         step = self._plan_load(key, -gpu_left, now_ms, gpu)
         if step is None:
             needed = self.models[key].need - self._free_later(available)
-            wanted = self.size_of_next(key) - self._free_later(available - self._margin)
+            wanted = self.size_of_next(key) - self._free_later(available - self.margin)
             step = self._plan_load(key, wanted, now_ms, expected=wanted - needed)
         return Step(can_load=True) if step is None else step  # there is room, or nothing else can go
 
@@ -173,7 +173,7 @@ class ModelMemory:
         """Whether a process that waits has its memory. A target need not, since a caller that stops
         may be waiting for it."""
         model = self.models[key]
-        has_room = self._free_now(available - self._margin) >= model.bytes_of(process)
+        has_room = self._free_now(available - self.margin) >= model.bytes_of(process)
         has_gpu = model.gpu is None or self._gpu_free(model.gpu) >= 0
         return has_gpu and (has_room or bool(self.waiting_callers(key, now_ms)))
 
@@ -439,7 +439,7 @@ class ModelMemory:
 
     def _terms(self, key: Key, size: int, available: int) -> tuple[int, int]:
         """The bytes of a further process, and those of the machine that it may take."""
-        return (size, available) if size else (self.size_of_next(key), available - self._margin)
+        return (size, available) if size else (self.size_of_next(key), available - self.margin)
 
     def _stays(self, key: Key) -> bool:
         return bool(self.models[key].staying)
@@ -465,7 +465,7 @@ class ModelMemory:
         return min(self.limit - self._staying_bytes(), available + self._leaving_bytes() - unfilled)
 
     def _machine_lacks(self, available: int) -> int:
-        return self._margin - available - self._leaving_bytes()
+        return self.margin - available - self._leaving_bytes()
 
     def _callers_in_use(self, now_ms: int) -> list[Key]:
         return [

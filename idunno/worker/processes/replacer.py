@@ -90,7 +90,8 @@ class Replacer:
 
     def _starts_max(self) -> int:
         """How many processes may load at once. Each would see the same free memory."""
-        return max(1, self._loader.available() // self._loader.memory.size_of_next(self._host.key))
+        memory = self._loader.memory
+        return max(1, (self._loader.available() - memory.margin) // memory.size_of_next(self._host.key))
 
     async def _add_if_it_fits(self) -> None:
         key = self._host.key

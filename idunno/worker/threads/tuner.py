@@ -148,7 +148,7 @@ class ThreadTuner:
         memory, available = self._loader.memory, self._loader.available()
         model = memory.models[host.key]
         idle = memory.idle_victims(host.key, self._loader.now_ms(), available)
-        room = memory.room(available) + sum(memory.models[key].staying_bytes for key in idle)
+        room = memory.room(available - memory.margin) + sum(memory.models[key].staying_bytes for key in idle)
         return model.processes + room // memory.size_of_next(host.key)
 
     def _is_adjustable(self, host: ModelHost) -> bool:
