@@ -9,7 +9,7 @@ Rule 4: Once an online request has waited REQUEST_WAIT_MS for its model, the mod
         stay only as long as they took to load.
 Rule 5: A stepwise model stays while it has online requests, since each may take minutes.
 Rule 6: No app loses its state for growth that is only expected, nor for memory that a stateless
-        one can give once it has loaded.
+        or replaced one can give once it has loaded.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ def in_order(
     victims = [
         Victim(key, _harm(one, now_ms, is_replaced=key in replaced), _since_ms(one, now_ms, requested_ms))
         for key, one in rivals.items()
-        if (one.processes or one.lingering) and not one.is_starting
+        if _may_go(one, is_replaced=key in replaced)
     ]
 
     def rank(victim: Victim) -> tuple[bool, Harm, int, int]:
@@ -91,13 +91,14 @@ def plan(
     size_of: Callable[[Model], int] = lambda one: one.staying_bytes,
     stays: Key | None = None,
     expected: int = 0,
+    soon: int = 0,
 ) -> Step | None:
     """The next step towards `missing` more bytes. None: no rival can give any now. `stays`: a
     model that may lose only surplus processes. `expected`: the part of `missing` that is only for
-    expected growth, or as a margin."""
+    expected growth, or as a margin. `soon`: what rivals that still load can then give with no
+    loss of state."""
     if spare := _harmless_surplus(rivals, missing):
         return Step(spare=spare)
-    loading_bytes = sum(size_of(one) for one in rivals.values() if one.is_starting and not one.is_single)
     victims: list[Key] = []
     for key, harm, since_ms in order:
         one = rivals[key]
@@ -106,7 +107,7 @@ def plan(
             break
         if one.lingering or one.count("serving") > max(1, one.tasks):
             return _unload(rivals, victims) or Step(spare=(key,))
-        if has_state and missing - expected <= loading_bytes:
+        if has_state and missing - expected <= soon:
             return _unload(rivals, victims) or WAIT
         if key != stays:
             if since_ms > now_ms:
@@ -133,13 +134,21 @@ def _unload(rivals: Mapping[Key, Model], victims: Sequence[Key]) -> Step | None:
     return Step(unload=tuple(victims)) if victims else None
 
 
+def _may_go(one: Model, *, is_replaced: bool) -> bool:
+    """A replaced version that waits for its restart can give up that memory."""
+    if one.is_starting:
+        return is_replaced and not one.started and not one.waiting
+    return bool(one.processes or one.lingering)
+
+
 def _harm(one: Model, now_ms: int, *, is_replaced: bool) -> Harm:
     if not one.is_single and not one.is_busy(now_ms):
         return Harm.IDLE
     if is_replaced and not one.has_open_calls(now_ms):
         return Harm.REPLACED
     if one.is_single:
-        return Harm.STATE_THAT_SLEEPS if one.may_sleep else Harm.STATE
+        is_about_to_sleep = one.may_sleep and not (one.has_obstacle or one.has_long_work)
+        return Harm.STATE_THAT_SLEEPS if is_about_to_sleep else Harm.STATE
     if one.has_open_calls(now_ms):
         return Harm.OPEN_CALLS
     if one.has_long_work:

@@ -53,8 +53,9 @@ class Model(msgspec.Struct):
     kept: int = 0  # processes that the scheduler wants
     is_single: bool = False  # its process is the only one in the cluster
     may_sleep: bool = False
-    replaces: Key | None = None  # the version that ends when this one serves
-    is_superseded: bool = False  # another version has taken over, or it is no longer assigned here
+    has_obstacle: bool = False  # to its sleep, such as data outside a volume
+    replaces: Key | None = None  # the version that ends when this one serves, or has just begun to
+    is_assigned: bool = True  # False: it only finishes its tasks
     displaced: list[Key] = []  # that one, and the apps with state, if they were ended for this load
     is_pinned: bool = False  # it runs on reserved GPUs
     is_stepwise: bool = False  # its open requests are polled, which keeps `online_ms` recent

@@ -242,14 +242,14 @@ class ModelMemory:
         held = sum(process.measured_bytes for one in self.resident.values() for process in one.staying)
         return self._plan_shrink(rivals, held - self.limit, now_ms) if self._strict else None
 
-    def set_replaces(self, key: Key, old: Key | None) -> None:
-        """`old` becomes None when this version serves, which is before the old one is withdrawn."""
-        model = self.models[key]
-        if old is not None:
-            model.is_superseded = False  # it is a rollback
-        elif model.replaces in self.models:
-            self.models[model.replaces].is_superseded = True
-        model.replaces = old
+    def set_replaces(self, key: Key, old: Key) -> None:
+        self.models[key].replaces = old
+        if old in self.models and self.models[old].replaces == key:  # a rollback right after a deploy
+            self.models[old].replaces = None
+
+    def is_replaced(self, key: Key, loading: Key | None = None) -> bool:
+        """Whether the version is about to end anyway. `loading`: as in `successors`."""
+        return not self.models[key].is_assigned or bool(self.successors(key, loading))
 
     def successors(self, old: Key, loading: Key | None = None) -> list[Key]:
         """The versions that are loaded to replace this one, and `loading` if it is to be."""
@@ -265,8 +265,12 @@ class ModelMemory:
         if is_replaced := bool(self.successors(key)):
             rivals = {other: one for other, one in rivals.items() if not one.is_single}
         order = self._in_order(rivals, now_ms, key)
-        step = eviction.plan(rivals, order, missing, now_ms, size_of=_measure_of(gpu), expected=expected)
-        is_in_the_way = is_replaced or any(one.is_starting for one in rivals.values())
+        size_of = _measure_of(gpu)
+        loading = [other for other, one in rivals.items() if one.is_starting]
+        harmless = [rivals[other] for other in loading if not rivals[other].is_single or self.is_replaced(other, key)]
+        soon = sum(map(size_of, harmless))
+        step = eviction.plan(rivals, order, missing, now_ms, size_of=size_of, expected=expected, soon=soon)
+        is_in_the_way = is_replaced or bool(loading)
         return WAIT if step is None and is_in_the_way and missing > expected else step
 
     def _plan_shrink(
@@ -291,8 +295,11 @@ class ModelMemory:
         for caller, _ in self._callers_in_use(now_ms):
             if targets := loaded.intersection(self._targets(caller)):
                 linked |= {caller, *targets}
-        resident = self.resident.items()
-        return {key: one for key, one in resident if not (one.is_pinned or one.replaces or key[0] in linked)}
+        return {
+            key: one
+            for key, one in self.resident.items()
+            if not (one.is_pinned or one.replaces in self.models or key[0] in linked)
+        }
 
     def _in_order(self, rivals: Mapping[Key, Model], now_ms: int, loading: Key | None = None) -> list[Victim]:
         request_times = (one.requested_ms for one in self.models.values() if one.requested_ms is not None)
@@ -300,7 +307,7 @@ class ModelMemory:
             rivals,
             now_ms,
             requested_ms=min(request_times, default=None),
-            replaced=[key for key, one in rivals.items() if one.is_superseded or self.successors(key, loading)],
+            replaced=[key for key in rivals if self.is_replaced(key, loading)],
             targets=self._targets(loading[0]) if loading else (),
         )
 

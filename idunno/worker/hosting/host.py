@@ -198,9 +198,20 @@ class ModelHost:
 
     async def prove(self, *, must_load: bool = False) -> bool:
         """Whether the version is known to load here, after a load if one is needed."""
-        if self.state in ("asleep", "waking") and (must_load or self._is_doubtful):
-            await asyncio.wait([self._tasks.begin_once("wake", self.recovery.wake)])  # the supervisor handles a failure
-        return self.is_serving
+        if self.state not in ("asleep", "waking") or not (must_load or self._is_doubtful):
+            return self.is_serving
+        may_evict = must_load or not self.sleep_after_s
+        wake = self.recovery.wake if may_evict else self.recovery.wake_if_it_fits
+        await asyncio.wait([self._tasks.begin_once("wake", wake)])  # the supervisor handles a failure
+        return self.is_serving if may_evict else self.state == "ready"
+
+    def restore(self) -> None:
+        """Load it in the background, after it has made way for a version that did not take over."""
+        has_rival_with_state = any(one.is_single for one in self._loader.memory.resident.values())
+        if self.is_single and not has_rival_with_state:
+            self._tasks.begin_once("wake", self.recovery.wake)
+        else:
+            self.grow(1)
 
     def preload(self) -> None:
         """If the model is asleep, load it in the background, as far as loads.py allows."""
@@ -286,6 +297,9 @@ class ModelHost:
 
     def on_records_changed(self) -> None:
         self._loader.on_records_changed(self.key)
+
+    def on_idle(self) -> None:
+        self._loader.notify()
 
     def on_stopping(self, process: Process, reason: Reason) -> None:
         if process.has_served:  # a process that has died may have had a leak

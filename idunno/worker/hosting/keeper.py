@@ -5,7 +5,7 @@
 #         This is retried every second until the model has its processes.
 # Rule 2: A process beyond the kept ones ends when no task has needed the model for SPARE_MS. The
 #         last one stays until another model needs its memory, or it sleeps.
-# Rule 3: A version that has made way for a deploy is loaded like a kept one if that fails.
+# Rule 3: A version that has made way for a deploy is loaded again if that fails.
 from __future__ import annotations
 
 from collections.abc import Mapping
@@ -59,7 +59,7 @@ class Keeper:
                 self._scale(host, memory.models[key])
         for key in self._loader.to_restore():
             if (host := self._hosts.get(key)) is not None and host.is_asleep:
-                host.grow(1)
+                host.restore()
         self._sleep.check()
 
     def _scale(self, host: ModelHost, model: Model) -> None:

@@ -21,6 +21,7 @@ from idunno.models.hosted.stopping import STOP_TIMEOUT_MAX_S
 from idunno.scheduler.core.common.messages import LoadedModel
 from idunno.scheduler.state.printed_lines import without_lines
 from idunno.worker.core.eviction import Step
+from idunno.worker.core.held_model import Model
 from idunno.worker.core.idle_models import IdleModels, Spare, is_quick
 from idunno.worker.core.model_memory import Key, ModelMemory
 from idunno.worker.processes import reasons
@@ -45,6 +46,9 @@ RECHECK_S: Final = 1.0
 """Nothing announces that a process has begun or finished long work, or has shrunk."""
 MEASURED_AGE_MAX_MS: Final = 100
 """Maximum age of the sizes from which a load decides."""
+WITHDRAWAL_S: Final = 30.0
+"""A replaced version is withdrawn only after its successor serves. One that is still assigned after
+this long is needed, such as by a job."""
 GROWTH_BYTES_MIN: Final = 10**6
 FREE_AGE_MAX_MS: Final = 1_000
 """Maximum age of the free memory that a poll reports: a busy worker polls 100 times a second."""
@@ -73,6 +77,11 @@ class SetupFailure(NamedTuple):
     error: str
     since_ms: int  # by the loop's clock
     last_ms: int
+
+
+def _end_switch(host: ModelHost, model: Model) -> None:
+    if not host.latest.replaces:
+        model.replaces = None
 
 
 class ModelLoader:
@@ -120,10 +129,11 @@ class ModelLoader:
         if self._hosts.get(key := host.key) is not host:
             return
         model, replaced = self.memory.models[key], host.latest.replaces
-        model.is_single = host.is_single
-        model.is_superseded |= not host.is_assigned
-        if host.is_assigned:
-            self.memory.set_replaces(key, (key[0], replaced) if replaced else None)
+        model.is_single, model.is_assigned = host.is_single, host.is_assigned
+        if replaced:
+            self.memory.set_replaces(key, (key[0], replaced))
+        elif model.replaces is not None:
+            asyncio.get_running_loop().call_later(WITHDRAWAL_S, _end_switch, host, model)
         if model.may_sleep != (may_sleep := bool(host.sleep_after_s)):
             model.may_sleep = may_sleep
             self.idle.set_spare(key, None)  # only its own setting ends it, and it keeps no spare process
@@ -409,8 +419,8 @@ class ModelLoader:
     def _evict(self, victim: Key, key: Key | None, reason: Reason) -> bool:
         """Unload a model, and note whose deploy has to announce that."""
         successors = self.memory.successors(victim, key)
-        is_replaced = bool(successors) or self.memory.models[victim].is_superseded
-        if not self._hosts[victim].unload(reasons.REPLACED if is_replaced else reason):
+        is_replaced, host = self.memory.is_replaced(victim, key), self._hosts[victim]
+        if not (host.unload(reasons.REPLACED if is_replaced else reason) or host.recovery.give_way()):
             return False
         if successors:
             self._replaced.add(victim)

@@ -65,15 +65,15 @@ class ProcessQueue:
 
     def release(self, runner: Runner, *, done: bool) -> None:
         """`done`: the task completed. Otherwise a process that is gone counts as a crash."""
-        self._host.used_ms = self._loader.now_ms()
+        self._host.used_ms = now_ms = self._loader.now_ms()
         if (process := self._processes.find(runner)) is None:
             return
         if done:
             self._host.on_work_done()
             if not runner.alive:
                 self._processes.retire(process, reasons.TASK)
-            elif self._loader.now_ms() >= self._measured_at_ms + MEASURE_MS:
-                self._measured_at_ms = self._loader.now_ms()
+            elif now_ms >= self._measured_at_ms + MEASURE_MS:
+                self._measured_at_ms = now_ms
                 self._loader.record_need(self._key, runner.memory_bytes)
         self._processes.give_back(process)
 

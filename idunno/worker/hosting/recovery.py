@@ -89,9 +89,10 @@ class Recovery:
             raise self._host.not_ready()
         self._host.step("needed")
         try:
-            if (
-                self._host.has_one_process or self._host.restarts.stops_first
-            ):  # else it may start beside one that still stops
+            if obstacle := self._host.restarts.volumes.obstacle(self._key):  # nothing is evicted in vain
+                raise VolumeBusy(obstacle)
+            # Any other may start beside a process that still stops.
+            if self._host.has_one_process or self._host.restarts.stops_first:
                 await self._processes.stops_ended()
             process = await self._loader.reserve(self._key)
         except IdunnoError as error:
@@ -127,6 +128,12 @@ class Recovery:
         self._begin_backoff("died")
         return LoadFailed(f"model {self._key[0]} could not be loaded: {without_lines(str(error))}")
 
+    def give_way(self) -> bool:
+        """Release the memory that is reserved for a restart. Returns whether there was any."""
+        had_memory = self._successor is not None
+        self._drop_successor()
+        return had_memory
+
     def _drop_successor(self) -> None:
         successor, self._successor = self._successor, None
         if successor is not None:
@@ -138,16 +145,29 @@ class Recovery:
             self._host.step(event)
             self._is_needed.set()
 
+    async def _reserve_for_restart(self) -> Process:
+        """No memory is held while its volume is away, which may be for long."""
+        volumes = self._host.restarts.volumes
+        if volumes.obstacle(self._key):
+            self._drop_successor()
+        process, self._successor = self._successor, None
+        while process is None:
+            await volumes.wait(self._key)
+            try:
+                process = await self._loader.reserve(self._key)
+            except NotReady:
+                if not self._loader.memory.successors(self._key):  # else it waits for the end of that deploy
+                    raise
+                await asyncio.sleep(BACKOFF_FIRST_S)
+        return process
+
     async def _restart(self) -> None:
         """Start a process, in up to RESTARTS_MAX attempts. Raises the error of the last one."""
         for failed in range(1, RESTARTS_MAX + 1):
             if self.crashes:  # a process that we killed ourselves is replaced at once
                 await asyncio.sleep(backoff_s(self.crashes - 1))
-            process, self._successor = self._successor, None
             try:
-                if process is None:
-                    await self._host.restarts.volumes.wait(self._key)
-                    process = await self._loader.reserve(self._key)
+                process = await self._reserve_for_restart()
                 await self._host.loads.load_first(process)
                 self.on_loaded(process)
                 return

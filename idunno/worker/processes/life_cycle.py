@@ -108,6 +108,8 @@ class Owner(Protocol):
 
     def on_records_changed(self) -> None: ...
 
+    def on_idle(self) -> None: ...
+
     def on_stopping(self, process: Process, reason: Reason) -> None: ...
 
     def on_work_done(self) -> None:
@@ -158,7 +160,10 @@ class ProcessTable:
 
     def find(self, runner: Runner) -> Process | None:
         """None: it has exited."""
-        return next((one for one in self.records if one.child is runner), None)
+        for process in self.records:
+            if process.child is runner:
+                return process
+        return None
 
     def last_request_ms(self) -> int:
         """When one of them last received an online request; 0: never."""
@@ -218,7 +223,7 @@ class ProcessTable:
             return
         process.is_taken, process.idle_order = False, next(self._serial)
         self._retire_if_dead(process)
-        self._owner.on_records_changed()
+        self._owner.on_idle()
 
     def retire(self, process: Process, reason: Reason) -> None:
         """Begin its stop. A task that still has it gets NotReady."""
@@ -267,7 +272,7 @@ class ProcessTable:
         self._retire_if_dead(process)
 
     def _retire_if_dead(self, process: Process) -> None:
-        if process.is_idle and not process.is_alive:
+        if not process.is_alive and process.is_idle:
             self.retire(process, reasons.crash(process.runner.exit_reason))
 
     def _remove(self, process: Process) -> None:

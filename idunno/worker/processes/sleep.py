@@ -70,6 +70,7 @@ class SleepWatch:
             if host is not None and host.sleep_after_s and host.state in ("ready", "restarting")
         }
         for host, awake in self._awake.items():
+            self._loader.memory.models[host.key].has_obstacle = bool(awake.obstacle)
             if self._observe(host, awake, now_ms) and not awake.is_being_tried and now_ms >= awake.try_after_ms:
                 awake.is_being_tried = True
                 self._background.begin(self._try_to_sleep(host, awake), f"sleep of model {host.key[0]}")
@@ -92,7 +93,8 @@ class SleepWatch:
 
     def _is_at_rest(self, host: ModelHost) -> bool:
         """Whether nothing in the worker uses it, or is about to."""
-        if host.state != "ready" or host.restarts.is_pending:
+        has_new_settings = host.restarts.is_pending and not host.restarts.error
+        if host.state != "ready" or host.restarts.is_replacing or has_new_settings:
             return False
         model = self._loader.memory.models[host.key]
         is_wanted = model.tasks or model.waiting or model.kept or model.draining

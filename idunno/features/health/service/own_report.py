@@ -104,8 +104,6 @@ class OwnReport:
         return Report(core.merged(problems), awaited, uncalled[: core.PER_KIND_MAX], doubted, unhealthy)
 
     def _lost_states(self) -> Iterator[Attention]:
-        """The owner of an app that may sleep has chosen to do without its state."""
         for model, end in self._proofs.agent.lost_states():
-            record = self._node.machine.registry.find(model)
-            if record is not None and not record.configured.sleep_after:
+            if self._node.machine.registry.find(model) is not None:
                 yield core.lost_state(model, end.reason, self.name)

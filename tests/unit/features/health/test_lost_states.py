@@ -3,19 +3,14 @@
 from types import SimpleNamespace
 from unittest.mock import MagicMock
 
-import pytest
-
 from idunno.coordinator.state_machine.schema.commands import AddUser, Undeploy
-from idunno.coordinator.state_machine.schema.configs import SetConfig
 from idunno.features.health.core import REPORTED_KINDS
 from idunno.features.health.service.own_report import OwnReport
-from idunno.models.hosted.config import ModelConfig
 from idunno.scheduler.api.processes import ProcessEnd
 from tests.support.state_machine import SYSTEM, World, user
 
 
-@pytest.mark.parametrize("change", [Undeploy, lambda name: SetConfig(name, ModelConfig(sleep_after=60))])
-def test_a_lost_state_is_listed_until_its_owner_does_without_it(change):
+def test_a_lost_state_is_listed_while_the_app_is_deployed():
     world, proofs = World.newest(), MagicMock()
     world.do(AddUser(user("alice"), "t-user"), SYSTEM)
     world.deployed()
@@ -26,5 +21,5 @@ def test_a_lost_state_is_listed_until_its_owner_does_without_it(change):
     [problem] = own.current().problems
     assert (problem.level, problem.model, problem.kind in REPORTED_KINDS) == ("soon", record.model, True)
     assert "blog needed it" in problem.why
-    world.do(change(record.model))
+    world.do(Undeploy(record.model))
     assert own.current().problems == []

@@ -46,11 +46,25 @@ def test_a_deploy_takes_the_least_harm(loaded, replaces, victim):
     assert memory.make_room(NEW, LATER_MS, PLENTY) == Step(unload=(victim,))
 
 
-def test_the_old_version_still_goes_first_between_the_switch_and_its_withdrawal():
+def test_the_old_version_goes_first_when_the_new_one_turns_out_larger():
     memory = worker(2 * GB, NOTES, OLD, NEW)
     memory.set_replaces(NEW, OLD)
-    memory.set_replaces(NEW, None)
     assert memory.shrink(LATER_MS, PLENTY) == Step(unload=(OLD,))
+
+
+@pytest.mark.parametrize(("state", "step"), [("waiting", Step(unload=(OLD,))), ("starting", WAIT)])
+def test_the_deploy_of_a_fix_takes_the_memory_of_the_version_that_restarts(state, step):
+    memory = worker(2 * GB, NOTES)
+    start(memory, OLD, state)
+    memory.set_replaces(NEW, OLD)
+    assert memory.make_room(NEW, LATER_MS, PLENTY) == step
+
+
+@pytest.mark.parametrize(("has_obstacle", "victim"), [(False, OLD), (True, NOTES)])
+def test_an_app_that_would_sleep_goes_before_other_state_unless_something_keeps_it_awake(has_obstacle, victim):
+    memory = worker(2 * GB, NOTES, OLD)
+    memory.models[OLD].may_sleep, memory.models[OLD].has_obstacle = True, has_obstacle
+    assert memory.make_room(PLAIN, LATER_MS, PLENTY) == Step(unload=(victim,))
 
 
 def test_a_new_version_is_expected_to_be_as_large_as_the_one_that_it_replaces():

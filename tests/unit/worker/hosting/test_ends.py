@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from idunno.base.errors import NotReady
 from tests.support.worker import until
 from tests.unit.worker.hosting.support import full_world, states
 from tests.unit.worker.support import Processes
@@ -21,6 +22,19 @@ async def test_a_deploy_announces_the_version_that_stops_first_and_no_state_is_l
         await until(lambda: any(one.version == 2 and one.displaced_ms for one in w.scheduler.reports))
         assert [(one.version, one.cause) for one in w.agent.process_ends("b")] == [(1, "replaced")]
         assert (states(w)["a"], w.agent.lost_states()) == ("ready", [])
+
+
+@pytest.mark.real_time
+async def test_the_old_version_ends_no_state_between_the_switch_and_its_withdrawal(tmp_path):
+    async with full_world(tmp_path, Processes(), "ab", room_for=2) as w:
+        notes, old = (replace(one, has_one_process=True) for one in w.scheduler.assignments)
+        w.scheduler.assign(notes, old, replace(old, version=2, is_untried=True, replaces=1))
+        await until(lambda: any(one.version == 2 for one in w.scheduler.reports))
+        w.scheduler.assign(notes, old, replace(old, version=2))
+        await until(lambda: not w.agent.host("b", 2).latest.replaces)
+        with pytest.raises(NotReady):
+            await w.agent.wake("b", 1, 0.3)
+        assert w.agent.lost_states() == []
 
 
 @pytest.mark.real_time

@@ -8,7 +8,6 @@ from msgspec.structs import replace
 from idunno.base.errors import ModelFailed
 from idunno.models.signature import Signature
 from idunno.scheduler.core.common.messages import Demand
-from idunno.worker.core.model_memory import MARGIN_BYTES_MAX
 from idunno.worker.processes.reasons import ONE_PROCESS
 from idunno.worker.threads import policy, tuner
 from tests.support.worker import assigned_models, until
@@ -134,7 +133,7 @@ async def test_an_app_that_gets_state_has_all_cores_at_its_next_start(tmp_path, 
 
 async def test_new_processes_that_load_together_fit_the_machines_free_memory(tmp_path):
     async with busy_app(tmp_path) as app:
-        app.world.agent.loader.available = lambda: int(1.5 * NEED) + MARGIN_BYTES_MAX
+        app.world.agent.loader.available = lambda: int(1.5 * NEED) + app.world.agent.loader.memory.margin
         app.processes.may_load.clear()
         await until(lambda: app.processes.spawned > 1)
         await app.pass_periods()
