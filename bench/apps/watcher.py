@@ -1,11 +1,11 @@
 """The CPU time that the watcher of an idle container takes, and how soon it reports growth.
 
-    python -m bench apps watcher [--seconds 30] [--rounds 5] [--release CHECKOUT] [--port N]
+    python -m bench apps watcher [--seconds 30] [--rounds 5] [--port N]
 
 One node runs a container for each server, and none gets a request. The watcher is the container's
 supervisor process. Then an idle app begins to fill memory or the disk beyond its limit, and the
-time from its crossing of the limit until its end is measured. With `--release`, the node is that of
-another checkout. It needs what `scripts/test --containers` installs.
+time from its crossing of the limit until its end is measured. It needs what
+`scripts/test --containers` installs.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from bench.apps.containers import own_engine
 from bench.support.online_load import HttpCluster, family
-from tests.cluster.harness import TOP, until
+from tests.cluster.harness import until
 from tests.containers.engine import Engine, web_image, write_files
 
 TARGET_PERCENT = 0.2
@@ -148,13 +148,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=float, default=30)
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--release", type=Path, default=TOP)
     parser.add_argument("--port", type=int, default=27_460)
     args = parser.parse_args()
     with own_engine() as engine, HttpCluster(1, args.port) as cluster:
         cluster.down()
         cluster.configure(sandbox_disk=f"{LIMIT_MB} MB")
-        cluster.start_node("n1", args.release.resolve())
+        cluster.start_node("n1")
         until(lambda: cluster.run("members").returncode == 0, "the node")
         print_idle(cluster, engine, args.seconds)
         if args.rounds:
