@@ -21,7 +21,7 @@ def test_tunnels_work_until_their_key_or_process_ends(cluster, tmp_path):
 
     def exit_process():
         with WebSocket(ports.holder, "/web/live/exit") as lost:
-            assert lost.status == 502
+            assert lost.status == 502, lost.text
 
     for headers, end in (
         ({"X-API-Key": key["token"]}, lambda: cluster.command("token", "revoke", key["id"])),

@@ -298,8 +298,14 @@ class LocalChannel(Channel):
         if seconds := self.web.gather_s():
             asyncio.get_running_loop().remove_reader(self.fileno())
             self._gathering = asyncio.get_running_loop().call_later(seconds, self._read_gathered)
-        else:
-            self._read()
+        elif self._read() and self._packets.has_unread:
+            self._read_to_end()
+
+    def _read_to_end(self) -> None:
+        """A process that dies with unread packets resets the channel. uvloop then calls no reader
+        again, and its requests would wait until their timeouts."""
+        while self.fileno() >= 0 and self._read():
+            pass
 
     def _read_gathered(self) -> None:
         asyncio.get_running_loop().add_reader(self.fileno(), self.on_readable)

@@ -148,10 +148,16 @@ class Connection:
             self._changed.set()
 
     def _on_readable(self) -> None:
+        """Read all that has arrived of a response: after a reset, uvloop calls no reader again."""
+        while self._read() and not (self.is_complete or self._error or self._is_paused):
+            pass
+
+    def _read(self) -> bool:
+        """Returns whether there was data, or the end."""
         try:
             data = self._socket.recv(READ_BYTES)
         except BlockingIOError:
-            return
+            return False
         except OSError:  # as from a server that closes without having read the body
             data, self.was_reset = b"", True
         if self.is_complete:  # more bytes would be taken for the next response
@@ -164,6 +170,7 @@ class Connection:
             self.close("closed the connection in the middle of its response")
         else:
             self.close("closed the connection without a response")
+        return True
 
     def _new_parser(self) -> httptools.HttpResponseParser:
         parser = httptools.HttpResponseParser(self)
