@@ -163,7 +163,7 @@ EMPTY = [
     fails("train echo --script missing.py", "missing.py"),
     *(
         fails(f"{name} echo", "echo")
-        for name in ("rollback", "restart", "promote", "undeploy", "times", "app show", "app rm")
+        for name in ("rollback", "restart", "stop", "start", "promote", "undeploy", "times", "app show", "app rm")
     ),
     fails("batch-size echo 8", "echo"),
     fails("app set chain echo", "echo"),
@@ -245,6 +245,9 @@ BUSY = [
     Step("drift echo", "echo|drift"),
     Step("promote echo", r"echo version \d is deployed"),
     Step("restart echo", r"echo restarted on n\d"),
+    Step("stop echo", "echo is stopped"),
+    table("models", r"echo +\d+ +stopped"),
+    Step("start echo", r"echo version \d serves"),
     Step("rollback echo", r"echo version \d is deployed"),
     Step("batch-size echo 8", "8 rows"),
     Step("track echo classification --days 7", "echo keeps its predictions for 7 days"),

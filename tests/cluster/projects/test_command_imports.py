@@ -39,8 +39,8 @@ def cluster():
     ("line", "needed", "own_modules_max"),
     [
         ("--help", {"idunno.cli.root"}, 120),
-        ("status", set(), 260),
-        ("models", set(), 270),
+        ("status", set(), 265),
+        ("models", set(), 275),
         ("infer iris rows.csv --output out.csv", TABLES, 290),
         ("infer iris rows.parquet --output out.parquet --keep-all", TABLES, 290),
         ("infer iris sdfs:rows/ --output sdfs:out/", set(), 270),
