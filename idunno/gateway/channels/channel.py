@@ -296,16 +296,17 @@ class LocalChannel(Channel):
 
     def on_readable(self) -> None:
         if seconds := self.web.gather_s():
-            asyncio.get_running_loop().remove_reader(self.fileno())
-            self._gathering = asyncio.get_running_loop().call_later(seconds, self._read_gathered)
-        elif self._read() and self._packets.has_unread:
-            self._read_to_end()
+            self._read_after(seconds)
+            return
+        self._read()
+        # A death with unread packets resets the channel. uvloop then drops its reader, so the end
+        # behind this packet would never be read.
+        if self._packets.has_unread and self.fileno() >= 0:
+            self._read_after(0.0)
 
-    def _read_to_end(self) -> None:
-        """A process that dies with unread packets resets the channel. uvloop then calls no reader
-        again, and its requests would wait until their timeouts."""
-        while self.fileno() >= 0 and self._read():
-            pass
+    def _read_after(self, seconds: float) -> None:
+        asyncio.get_running_loop().remove_reader(self.fileno())
+        self._gathering = asyncio.get_running_loop().call_later(seconds, self._read_gathered)
 
     def _read_gathered(self) -> None:
         asyncio.get_running_loop().add_reader(self.fileno(), self.on_readable)

@@ -148,8 +148,8 @@ class Connection:
             self._changed.set()
 
     def _on_readable(self) -> None:
-        """Read all that has arrived of a response: after a reset, uvloop calls no reader again."""
-        while self._read() and not (self.is_complete or self._error or self._is_paused):
+        """Read all that has arrived: after a reset, uvloop calls no reader again."""
+        while self._read() and not (self._error or self._is_paused or self.status == 101):
             pass
 
     def _read(self) -> bool:
