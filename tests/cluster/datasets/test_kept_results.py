@@ -182,6 +182,7 @@ def test_a_plain_input_continues_from_a_tar_and_a_copy_without_times_costs_no_hi
     times(lake, 2)
     for x in (1, 2, 3):
         lake.put(f"{x}.csv", {"x": [x]})
+        os.utime(lake.input / f"{x}.csv", (1.5e9 + 0.5,) * 2)  # an edit within the same second would not show
     lake.run("times", **options)
     with tarfile.open(lake.folder / "in.tar", "w", format=tarfile.GNU_FORMAT) as backup:
         backup.add(lake.input, "in")
