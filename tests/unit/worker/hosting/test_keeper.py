@@ -40,7 +40,10 @@ async def test_kept_processes_take_the_memory_of_an_idle_model_and_end_when_they
 
 @pytest.mark.parametrize(("used", "at_once"), [(1.0, 4), (2.1, 2), (3.6, 1)])
 @pytest.mark.real_time
-async def test_tasks_get_as_many_processes_as_fill_the_cores(tmp_path: Path, used: float, at_once: int) -> None:
+async def test_tasks_get_as_many_processes_as_fill_the_cores(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, used: float, at_once: int
+) -> None:
+    monkeypatch.setattr(keeper, "SPARE_MS", 60_000)  # or a process could end between two tasks
     processes = Processes()
     processes.cores_used, processes.automatic = used, False
     async with full_world(tmp_path, processes, "a", room_for=9, slots=4, threads=0) as w:
