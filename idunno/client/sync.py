@@ -350,6 +350,8 @@ class Cluster(_Mirror[api.Cluster]):
     volumes = _waits(api.Cluster.volumes)
     volume = _waits(api.Cluster.volume)
     get_volume = _waits(api.Cluster.get_volume)
+    discarded = _waits(api.Cluster.discarded)
+    get_discarded = _waits(api.Cluster.get_discarded)
     put_volume = _waits(api.Cluster.put_volume)
     move_volume = _waits(api.Cluster.move_volume)
     restore_volume = _waits(api.Cluster.restore_volume)

@@ -61,6 +61,7 @@ class AdminParts(Parts):
             self.proofs,
             self.healer,
             None if self.serving is None else self.serving.gateway,
+            self.databases,
         )
         if self.serving is not None:
             report.address_problems = self.serving.problems

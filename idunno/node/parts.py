@@ -31,6 +31,8 @@ from idunno.features.config.service.handlers import ConfigService
 from idunno.features.config.service.processes import ClusterSettings
 from idunno.features.dashboard.service.service import DashboardService
 from idunno.features.datasets.service import DatasetService
+from idunno.features.discarded.service.databases import Databases
+from idunno.features.discarded.service.handlers import DiscardedService
 from idunno.features.durable.service import DurableRequests
 from idunno.features.execution.service import serve_parts
 from idunno.features.gpus.service.uses import DeviceUses
@@ -293,6 +295,10 @@ class Parts:
         self.user_code = UserCode(
             self.context, config, self.introduction, sandboxes=platform.sandboxes, cores=config.cores or platform.cores
         )
+        self.databases: Databases | None = None
+        if (sets := self.user_code.discarded) is not None:
+            DiscardedService(self.context, sets)
+            self.databases = Databases(self.machine, sets)
         replays = ReplayService(self.context)
         StopService(self.context)
         serve_parts(self.context, lambda *key: self.agent.thread_tuner.choice(*key))

@@ -22,8 +22,9 @@ def link_volume(request: Load) -> None:
     folder = Path(request.folder)
     launch = RunFiles.in_folder(folder).launch
     code = [Path(entry_of(folder, kind(request.runtime))[0]), *_app_sources(folder, launch)]
+    top, working = Path(request.volume), folder / launch.directory
     try:
-        links = link_paths(Path(request.volume), request.volume_paths, folder / launch.directory, Path.home(), code)
+        links = link_paths(top, request.volume_paths, working, Path.home(), code, request.discarded)
     except OSError as error:
         raise ModelFailed(f"the volume cannot be used: {error}") from None
     LinkGuard(links).install()

@@ -15,6 +15,7 @@ from idunno.cli.common.deployed import show_deployed
 from idunno.cli.common.options import LOCAL, MODEL, TEXT, Duration, Section, command, group, repeated, settings
 from idunno.cli.common.running import agree, can_ask, note, protect_inputs, result, usage, work
 from idunno.features.canary.cli import NO_RULE, check_rule
+from idunno.features.discarded.cli import ending_work, yes_option
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -175,7 +176,8 @@ def app_rm(name: str) -> None:
     help="Do not promote it now: let the cluster promote or roll it back. RULE says how much worse it may be, such as "
     "errors=1%,latency=50%,accuracy=2%,time=10m; none removes the rule.",
 )
-def promote(name: str, canary: int | None, rule: str | None) -> None:
+@yes_option
+def promote(name: str, canary: int | None, rule: str | None, yes: bool) -> None:
     """Make the canary or shadow version of the model NAME the serving version. `idunno rollback
     NAME` aborts the rollout instead."""
     began = time.monotonic()
@@ -187,7 +189,7 @@ def promote(name: str, canary: int | None, rule: str | None) -> None:
             result({"model": name, "rule": given}, line)
             return
         note(line)
-    info = work(lambda cluster: cluster.promote(name, canary or 100))
+    info = ending_work(lambda cluster: cluster.promote(name, canary or 100), yes=yes)
     if canary:
         note(f"version {info.version} is a canary with {canary} % of the requests")
     show_deployed(info, began)
@@ -196,7 +198,7 @@ def promote(name: str, canary: int | None, rule: str | None) -> None:
 @command("apply", section=Section.MODELS, brief="apply a TOML file", example="idunno apply cluster.toml")
 @click.argument("file", type=LOCAL)
 @click.option("--prune", is_flag=True, help="Also remove what you own and FILE does not name.")
-@click.option("--yes", is_flag=True, help="Do not ask before pruning, or before taking over another user's model.")
+@click.option("--yes", is_flag=True, help="Do not ask before pruning, discarding files, or taking over a model.")
 @click.option("--dry-run", is_flag=True, help="Only print the changes.")
 @owners.KEEP_OWNER
 def apply(file: str, prune: bool, yes: bool, dry_run: bool, keep_owner: bool) -> None:
@@ -227,10 +229,11 @@ def apply(file: str, prune: bool, yes: bool, dry_run: bool, keep_owner: bool) ->
                 agree(f"Become the owner of {some_of(taken)}?")
         return True
 
-    changes = work(
+    changes = ending_work(
         lambda cluster: cluster.apply(
             file, prune=prune, dry_run=dry_run, keep_owner=keep_owner, agreed=agreed, told=told
-        )
+        ),
+        yes=yes,
     )
     done = f"{render.counted(len(changes), 'change')} {'to make' if dry_run else 'made'}"
     document = {"changes": changes, "applied": not dry_run} | ({"unchanged": unchanged} if unchanged else {})

@@ -36,10 +36,11 @@ from idunno.cli.common.project_options import (
     project_options,
     repeat_in_suggestions,
 )
-from idunno.cli.common.running import agree, can_ask, connect, note, result, usage, work
+from idunno.cli.common.running import agree, can_ask, connect, note, result, usage
 from idunno.cli.common.wait_reason import WaitReason
 from idunno.cli.common.web_urls import WebUrls, web_urls
 from idunno.features.canary.cli import NO_RULE, check_rule
+from idunno.features.discarded.cli import ending_work
 
 if TYPE_CHECKING:
     from idunno.cli.common.bar import Bar
@@ -229,8 +230,8 @@ def _after_separator(ctx: click.Context, param: click.Parameter, given: tuple[st
 @click.option(
     "--yes",
     is_flag=True,
-    help="Do not ask before taking over another user's model, dropping options of the serving version, or serving a "
-    "version that fails all recent rows.",
+    help="Do not ask before taking over another user's model, dropping options of the serving version, discarding "
+    "files outside a volume, or serving a version that fails all recent rows.",
 )
 @offering_command
 def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
@@ -286,7 +287,8 @@ def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
     terminal = _Terminal(may_ask=may_ask)
 
     def attempt(*, must_answer: bool) -> tuple[ModelInfo, WebUrls]:
-        return work(lambda cluster: _deploy(cluster, _request(name, path, options, must_answer=must_answer), terminal))
+        request = _request(name, path, options, must_answer=must_answer)
+        return ending_work(lambda cluster: _deploy(cluster, request, terminal), yes=options["yes"])
 
     try:
         info, urls = attempt(must_answer=may_ask and not options["shadow"])
@@ -358,7 +360,7 @@ class _Terminal:
     """Shows the notices of a deploy, and each worker's progress."""
 
     def __init__(self, *, may_ask: bool) -> None:
-        self._must_confirm = may_ask
+        self.may_ask = self._must_confirm = may_ask
         self.began = time.monotonic()
         self._wait_reason = WaitReason()
         self._states: dict[str, str] = {}
@@ -401,6 +403,11 @@ async def _deploy(cluster: Cluster, request: DeployRequest, terminal: _Terminal)
     with suppress(NotFound):  # the model is new
         if dropped := _dropped_options(await cluster.model_settings(name), request):
             note(f"the serving version has {dropped}: a new one does not inherit these, so repeat them to keep them")
+        if terminal.may_ask and not request.rollout.is_trial:
+            from idunno.features.discarded.client.endings import before_ending
+
+            await before_ending(cluster, name, note)
+    cluster._confirm_loss = None  # nobody waits through a build for a question
     with render.bar(name, in_bytes=True) as bar:
         listener = Listener(
             told=terminal.tell,

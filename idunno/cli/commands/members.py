@@ -15,6 +15,7 @@ from idunno.cli.common import attention, render
 from idunno.cli.common.options import NODE, Section, Until, command, settings
 from idunno.cli.common.places import full_path, named_cluster
 from idunno.cli.common.running import agree, can_ask, note, result, usage, work
+from idunno.features.discarded.cli import ending_work
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -215,7 +216,7 @@ def _status_page(response: StatusResponse) -> None:
 
 @command("leave", section=Section.CLUSTER, brief="decommission a node", example="idunno leave n3")
 @click.argument("name", type=NODE, metavar="[NODE]", required=False)
-@click.option("--yes", is_flag=True, help="Do not ask before a move that changes an app's paths.")
+@click.option("--yes", is_flag=True, help="Do not ask before changing an app's paths, or discarding its files.")
 def leave(name: str | None, *, yes: bool) -> None:
     """Decommission NODE (default: the node whose directory is given with --cluster). Its copies are
     moved to other nodes first."""
@@ -227,7 +228,10 @@ def leave(name: str | None, *, yes: bool) -> None:
     async def body(cluster: Cluster) -> GoneNode:
         import asyncio
 
+        from idunno.features.discarded.client.endings import before_nodes_end
+
         going = name if name is not None else (await cluster.status()).node
+        await before_nodes_end(cluster, going, note, is_leaving=True)  # it may add a volume, which moves too
         await _confirm_moves(cluster, going, yes=yes)
         leaving = asyncio.create_task(cluster.leave(going))
         await asyncio.wait([leaving], timeout=REFUSED_S)
@@ -235,7 +239,7 @@ def leave(name: str | None, *, yes: bool) -> None:
             note(f"{going} is leaving: first its copies are moved, then its vote; `idunno repair` shows the progress")
         return await leaving
 
-    response = work(body)
+    response = ending_work(body, yes=yes)
     result(response, f"{response.name} has left: {response.text}")
 
 

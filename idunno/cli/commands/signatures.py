@@ -26,6 +26,9 @@ from idunno.features.canary import cli as canary
 from idunno.features.config.api import Setting
 from idunno.features.config.client import config_of
 from idunno.features.config.core import CONFIG
+from idunno.features.discarded.api import DiscardedReport
+from idunno.features.discarded.client.endings import report_of
+from idunno.features.discarded.client.words import set_lines
 from idunno.features.drift import cli as drift
 from idunno.features.execution import cli as hints
 from idunno.features.execution.api import ModelParts
@@ -35,7 +38,7 @@ from idunno.features.refusals.client import command_advice, sandbox_warnings
 from idunno.features.replicas.client import HOW_TO_REPLICATE
 from idunno.models.batching import Mode
 from idunno.models.fetched import listing
-from idunno.models.findings import from_json
+from idunno.models.findings import Finding, from_json
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.containers import Container
 from idunno.models.hosted.needs import CPU, Needs
@@ -88,6 +91,8 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         parts = await parts_of(cluster, found) if found.in_place or may_run_code else ModelParts()
         fetched, fetched_json = await _fetched(cluster, found) if may_run_code else ([], {})
         warnings = await sandbox_warnings(cluster, found.model, found.version) if may_run_code else []
+        sets = await report_of(cluster, found.model) if may_run_code else DiscardedReport()
+        warnings += map(Finding.plain, () if config.ephemeral else set_lines(found.model, sets))
         why, ended = _why_not_serving(info), await known_process_ends(cluster, info)
         page = [
             *_heading(found, info, why),
@@ -110,6 +115,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         document |= {"reason": why} if why else {}
         document |= {"config": config} if config else {}
         document |= {"sandbox_warnings": list(map(str, warnings))} if warnings else {}
+        document |= {"discarded": sets.sets} if sets.sets else {}
         document |= urls.json_fields()
         document |= fetched_json
         document |= life_cycle.json_fields(info) | {"process_ends": ended}

@@ -236,12 +236,30 @@ def can_ask() -> bool:
 
 def agree(prompt: str) -> None:
     """Ask the user. Raises Exit if the user declines."""
+    with _interruptible():
+        if not click.confirm(prompt, err=True):
+            decline()
+
+
+def choose(prompt: str, other: str) -> str:
+    """As `agree`, with a third answer. Returns "y" or that one."""
+    answers = click.Choice(["y", "yes", "n", "no", other], case_sensitive=False)
+    with _interruptible():
+        answer = click.prompt(
+            f"{prompt} [y/N/{other}]", "n", type=answers, show_default=False, show_choices=False, err=True
+        )
+    if answer in ("n", "no"):
+        decline()
+    return other if answer == other else "y"
+
+
+@contextlib.contextmanager
+def _interruptible() -> Iterator[None]:
     with contextlib.ExitStack() as stack:
         if threading.current_thread() is threading.main_thread():
             # Within `work`, Ctrl-C only cancels the task, which waits here for the reply.
             stack.callback(signal.signal, signal.SIGINT, signal.signal(signal.SIGINT, signal.default_int_handler))
-        if not click.confirm(prompt, err=True):
-            decline()
+        yield
 
 
 def decline() -> NoReturn:

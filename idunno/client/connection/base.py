@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from idunno.base.compat import is_quorum_lost
@@ -79,6 +79,10 @@ class Deadline:
 
 class Base:
     _may_build = False  # whether a deploy may use this machine's Podman or Docker; never in a gateway
+    _confirm_loss: Callable[[str, Sequence[str]], bool] | None = None
+    """A command's question before an app's files are discarded. It gets the model and the paths of
+    a volume to offer, returns whether the user wants that, and raises to refuse."""
+    _losses_agreed: frozenset[str] = frozenset()  # the models for which it has been asked
 
     def __init__(self, session: Session, files: FileClient, timeout_s: float | None) -> None:
         self.session = session

@@ -251,10 +251,10 @@ class Models(Base):
 
         >>> await cluster.restart("churn")
         """
-        from idunno.features.refusals.client import warn_of_changed_files
+        from idunno.features.discarded.client.endings import before_ending
         from idunno.features.stops.client import reporting_kills
 
-        await warn_of_changed_files(self, model, log.warning)
+        await before_ending(self, model, log.warning)
         if len((await self._call(GET_MODEL, GetModel(model))).replicas) == 1:
             log.warning("warning: an outage of %s begins: its only replica stops, and loads again on its GPU", model)
         async with reporting_kills(self, model, log.warning):
@@ -270,12 +270,12 @@ class Models(Base):
         >>> await cluster.stop("digits")
         >>> await cluster.start("digits")
         """
-        from idunno.features.refusals.client import warn_of_changed_files
+        from idunno.features.discarded.client.endings import before_ending
         from idunno.features.stops.client import awaiting_exits
 
         warn = told or log.warning
         await self._check_upgraded(STOP_SINCE, "stopping a model")
-        await warn_of_changed_files(self, model, warn)
+        await before_ending(self, model, warn)
         async with awaiting_exits(self, model, warn, self._deadline(DEPLOY_S)):
             info = await self._change_routes(SET_STOPPED, StopModel(model, True, new_request()))
         await await_last_copy(self, model, warn)
@@ -313,7 +313,7 @@ class Models(Base):
         >>> (await cluster.rollback("digits")).version
         """
         from idunno.client.deploy.waiting import until_deployed
-        from idunno.features.refusals.client import warn_of_changed_files
+        from idunno.features.discarded.client.endings import before_ending
         from idunno.features.stops.client import reporting_kills
         from idunno.features.volumes.client.notices import explaining_files
 
@@ -321,7 +321,7 @@ class Models(Base):
         if to is not None and to < 1:
             raise InvalidArgument(f"there is no version {to}: versions start at 1")
         owner = await owner_of(self, model)
-        await warn_of_changed_files(self, model, log.warning)
+        await before_ending(self, model, log.warning)
         info = await self._call(ROLLBACK, RollbackModel(model, new_request(), to or 0), deadline)
         if info.causes_outage:
             log.warning("%s", gpu_outage_in_words(model))
@@ -345,13 +345,13 @@ class Models(Base):
         >>> await cluster.promote("digits")
         """
         from idunno.client.deploy.waiting import until_deployed
-        from idunno.features.refusals.client import warn_of_changed_files
+        from idunno.features.discarded.client.endings import before_ending
         from idunno.features.stops.client import reporting_kills
 
         deadline = self._deadline(DEPLOY_S)
         owner = await owner_of(self, model)
         if percent == 100:
-            await warn_of_changed_files(self, model, log.warning)
+            await before_ending(self, model, log.warning)
         info = await self._call(PROMOTE, PromoteVersion(model, percent, new_request()), deadline)
         async with reporting_kills(self, model, log.warning, deadline):
             info = await until_deployed(self, info, deadline, None)

@@ -15,7 +15,6 @@ from idunno.client.serving.model_files import discard_model, owner_of, put_model
 from idunno.client.serving.signatures import store_reference
 from idunno.client.sources.provenance import fingerprint_with
 from idunno.features.machines import client as machines
-from idunno.features.refusals.client import changed_files
 from idunno.scheduler.api.calls import (
     DEPLOY,
     DEPLOY_GUARDED,
@@ -76,8 +75,10 @@ async def submit_version(
     message = _message(plan, upload)
     try:
         owner = await owner_of(client, model)
-        if owner:
-            listener.report(*await changed_files(client, model))
+        if owner and not plan.request.rollout.is_trial:  # `promote` ends the serving process
+            from idunno.features.discarded.client.endings import before_ending  # a first deploy ends none
+
+            await before_ending(client, model, listener.warn, found=listener.found)
         info = await client._call(DEPLOY_GUARDED if message.strict or message.rule else DEPLOY, message, deadline)
     except IdunnoError as error:
         await discard_model(client, upload.files, error)

@@ -24,9 +24,10 @@ from idunno.coordinator.state_machine.schema.records import (
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.secrets import SecretRecord, holder_of, name_holder
-from idunno.coordinator.state_machine.volume_changes import check_first_path, confine_to_holder
+from idunno.coordinator.state_machine.volume_changes import check_first_path, confine_to_holder, set_takeover
 from idunno.models.hosted.config import ModelConfig, changed, normal_host, version_needed
 from idunno.models.hosted.replication import flag_against_sleep
+from idunno.models.hosted.volumes import TAKEOVER_SINCE
 from idunno.wire.calls import Actor, Role
 
 CLAIMS_MAX: Final = 1_000
@@ -41,6 +42,8 @@ def _set_config(machine: MachineState, command: SetConfig, caller: Caller) -> Do
 
 def _change(machine: MachineState, command: SetConfig, actor: Actor) -> Done:
     machine.roster.require_version(*version_needed(command.given, command.unset))
+    if command.takeover is not None:
+        machine.roster.require_version(TAKEOVER_SINCE, "taking files over into a volume")
     model, old = command.model, machine.configs.record(command.model)
     config = changed(old.config, command.given, command.unset, has_domain=machine.domain.active is not None)
     secrets = _new_secrets(machine, command, actor)
@@ -77,6 +80,8 @@ def _change(machine: MachineState, command: SetConfig, actor: Actor) -> Done:
     _store_secrets(machine, old, config, secrets)
     for record in overruled:
         machine.registry.update(replace(record, configured=replace(record.configured, overruled_by=actor.name)))
+    if set(config.volumes) - set(old.config.volumes):
+        set_takeover(machine, model, command.takeover)
     configure_versions(machine, model)
     machine.retry_failed(model)
     machine.emit(e.ModelChanged(model))

@@ -18,6 +18,7 @@ from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema import kept_copies
 from idunno.coordinator.state_machine.schema import volumes as v
 from idunno.coordinator.state_machine.schema.commands import Deploy
+from idunno.coordinator.state_machine.schema.configs import Takeover
 from idunno.coordinator.state_machine.schema.names import volume_directory
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.volumes import VolumeCopy, VolumeRecord
@@ -72,6 +73,18 @@ def confine_to_holder(machine: MachineState, model: str) -> None:
         volume = machine.volumes.find(model) or VolumeRecord(model, machine.volumes.new_id(machine.now_ms))
         machine.volumes.put(_next_epoch(machine, volume, node, volume.source))
     _unassign_others(machine, model)
+
+
+def set_takeover(machine: MachineState, model: str, takeover: Takeover | None) -> None:
+    """For paths that are added. A volume without a holder gets the node that has their files."""
+    volume = machine.volumes.find(model)
+    is_present = takeover is not None and takeover.node in machine.roster.present_nodes()
+    if takeover is not None and is_present and (volume is None or volume.holder is None):
+        volume = volume or VolumeRecord(model, machine.volumes.new_id(machine.now_ms))
+        volume = _next_epoch(machine, volume, takeover.node, volume.source)
+    if volume is not None:
+        name = takeover.name if takeover is not None and takeover.node == volume.holder else ""
+        machine.volumes.put(replace(volume, takeover=name))
 
 
 def _first_worker(machine: MachineState, model: str) -> NodeId | None:

@@ -55,6 +55,7 @@ class ChangeConfig(msgspec.Struct, frozen=True):
 class ConfigChanged(msgspec.Struct, frozen=True):
     notes: list[str] = []
     warnings: list[str] = []
+    takeover: str = ""  # the set of discarded files that its new paths take over
 
 
 GET_CONFIG: Final = Method("config.get", ByModel, StoredConfig, Role.READER)

@@ -9,7 +9,8 @@ import click
 
 from idunno.cli.common import project_options, render
 from idunno.cli.common.options import LOCAL, TEXT, Count, Section, command, repeated
-from idunno.cli.common.running import agree, can_ask, note, result, work
+from idunno.cli.common.running import note, result, work
+from idunno.features.discarded.cli import ending_work, yes_option
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -41,6 +42,7 @@ class _Changes(TypedDict, total=False):
     stop_timeout: str
     sleep_after: str
     allow_images: bool
+    ephemeral: bool
     unset: tuple[str, ...]
 
 
@@ -80,6 +82,7 @@ class _Changes(TypedDict, total=False):
 @repeated(
     "--volume", "volumes", metavar="PATH", help="Keep this folder or file of the app through deploys. May be repeated."
 )
+@click.option("--ephemeral", is_flag=True, help="Its files outside a volume need not last: do not warn of them.")
 @click.option("--volume-size", type=TEXT, metavar="SIZE", help="The limit of those files together. Default: 10GB.")
 @repeated(
     "--cache-dir",
@@ -114,7 +117,8 @@ class _Changes(TypedDict, total=False):
 )
 @click.option("--allow-images", is_flag=True, help="Let its owners, such as CI, deploy containers. For admins.")
 @repeated("--unset", metavar="KEY", help="Remove a setting, such as memory or env.THRESHOLD. May be repeated.")
-def config(model: str, **options: Unpack[_Changes]) -> None:
+@yes_option
+def config(model: str, yes: bool, **options: Unpack[_Changes]) -> None:
     """Show or change the settings of the model NAME, which outlast its deploys.
 
     They can be set before the first deploy. A change restarts the processes in turn, and the
@@ -123,10 +127,8 @@ def config(model: str, **options: Unpack[_Changes]) -> None:
     This does not configure a node: see `idunno docs node-toml`.
     """
     changes = cast(_Changes, {name: value for name, value in options.items() if value})
-    if "volumes" in changes and can_ask():
-        work(lambda cluster: _confirm_loss(cluster, model))
     if changes:
-        info = work(lambda cluster: cluster.set_config(model, told=note, **changes))
+        info = ending_work(lambda cluster: cluster.set_config(model, told=note, **changes), yes=yes)
     else:
         info = work(lambda cluster: cluster.config(model))
     result(info, lambda: _show(info))
@@ -146,17 +148,6 @@ async def _note_urls(cluster: Cluster, info: ConfigInfo) -> None:
         lines = [f"warning: {text}" for text in (await wait_for_hosts(cluster, info.model, note)).obstacles()]
     for line in lines:
         note(line)
-
-
-async def _confirm_loss(cluster: Cluster, model: str) -> None:
-    """Users ask for a volume when they hear of changed files, and those are not taken over."""
-    from idunno.features.refusals.client import warn_of_changed_files
-
-    warnings: list[str] = []
-    await warn_of_changed_files(cluster, model, warnings.append)
-    if warnings:
-        note("\n".join(warnings))
-        agree(f"A new path is filled from the project. Restart {model} without these changes?")
 
 
 def _show(info: ConfigInfo) -> None:

@@ -18,6 +18,7 @@ REPORTED_KINDS: Final = frozenset(
         "model-crashes",
         "model-settings",
         "state-lost",
+        "no-volume",
         "drift",
         "certificate",
         "system-limit",
@@ -60,10 +61,20 @@ def lost_state(model: str, reason: str, node: str) -> Attention:
     title = f"{model} has lost its state for lack of memory"
     why = (
         f"Its only process, on {node}, was ended: {reason[:ERROR_CHARACTERS_MAX].rstrip('.')}. What it held in memory "
-        "or outside a volume is gone. Raise model_memory in node.toml, add a worker, or let idle apps sleep with "
-        f"`idunno config NAME --sleep-after 15m`. `idunno config {model} --volume PATH` keeps its files."
+        "is gone, and its files outside a volume are set aside. Raise model_memory in node.toml, add a worker, or let "
+        f"idle apps sleep with `idunno config NAME --sleep-after 15m`. `idunno config {model} --volume PATH` keeps its files."
     )
     return Attention("soon", title, why, f"idunno models {model}", model=model, kind="state-lost")
+
+
+def unsaved_database(model: str) -> Attention:
+    """The entry names no file, since any reader sees it."""
+    why = (
+        "Each restart, deploy or crash takes its new rows away. Its owner sees the file, and the command for a volume "
+        f"that takes it over. If the rows need not last, run `idunno config {model} --ephemeral`."
+    )
+    title = f"{model} has a database outside a volume"
+    return Attention("soon", title, why, f"idunno models {model}", model=model, kind="no-volume")
 
 
 def outdated_settings(model: str, version: int, error: str, node: str) -> Attention:

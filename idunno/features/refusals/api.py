@@ -7,7 +7,6 @@ from typing import Final
 import msgspec
 
 from idunno.models.findings import Finding
-from idunno.scheduler.api.calls import ByModel
 from idunno.wire.calls import Method, Role
 
 
@@ -23,6 +22,11 @@ class VersionReport(msgspec.Struct, frozen=True):
     causes: list[Finding] = []  # of its exceptions and failed installs; they count only if its deploy fails
 
 
+class AskReport(msgspec.Struct, frozen=True):
+    model: str
+    is_exact: bool = False  # containers list their changes first, which takes a moment
+
+
 class SandboxReport(msgspec.Struct, frozen=True):
     versions: list[VersionReport] = []  # empty unless the caller owns the model, or is an admin
     silent: list[str] = []  # the model's workers that are slow, down or of an earlier release
@@ -31,4 +35,4 @@ class SandboxReport(msgspec.Struct, frozen=True):
     has_causes: bool = False  # False: a node of an earlier release may have told them only in its error
 
 
-SANDBOX_REPORT: Final = Method("model.sandbox-report", ByModel, SandboxReport, Role.READER)
+SANDBOX_REPORT: Final = Method("model.sandbox-report", AskReport, SandboxReport, Role.READER)

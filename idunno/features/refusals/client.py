@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import posixpath
 import re
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -15,7 +15,7 @@ import msgspec
 from idunno.base.errors import IdunnoError
 from idunno.client.connection.base import Base
 from idunno.client.serving.stored import serving_flags, serving_version, stored_spec
-from idunno.features.refusals.api import SANDBOX_REPORT, SandboxReport, VersionReport
+from idunno.features.refusals.api import SANDBOX_REPORT, AskReport, SandboxReport, VersionReport
 from idunno.models.findings import Finding, Gain, Kind, Remedy
 from idunno.models.hosted.access import Access
 from idunno.models.hosted.changed_files import how_to_keep, listed, volumes_for
@@ -24,7 +24,6 @@ from idunno.models.hosted.link_advice import unused_links
 from idunno.models.kinds.launch import RUNSERVER, Launch, Start
 from idunno.planner.compat import causes_in, refusal_findings, stored_findings
 from idunno.planner.runs.options import ProjectOptions, recorded_options
-from idunno.scheduler.api.calls import ByModel
 
 log = logging.getLogger("idunno.client")
 
@@ -50,21 +49,15 @@ def _refusals(found: SandboxReport, version: int) -> list[Finding]:
     return [*map(Finding.plain, found.closed_links), *refusal_findings(report.refusals, report.findings)]
 
 
-async def changed_files(client: Base, model: str) -> list[Finding]:
-    """What is lost when the model's processes are replaced."""
-    return [_changed(model, report) for report in (await _report(client, model)).versions if report.changed]
-
-
-async def warn_of_changed_files(client: Base, model: str, warn: Callable[[str], None]) -> None:
-    """Call it before the model's processes are replaced."""
-    for finding in await changed_files(client, model):
-        warn(f"warning: {finding}")
+async def changed_files(client: Base, model: str) -> list[VersionReport]:
+    """The versions whose running processes have files outside a volume."""
+    return [report for report in (await _report(client, model, is_exact=True)).versions if report.changed]
 
 
 async def sandbox_warnings(client: Base, model: str, version: int) -> list[Finding]:
     """The refusals of this version and of later ones, such as a canary, and the files of all."""
     try:
-        found = await client.session.call(SANDBOX_REPORT, ByModel(model), timeout_s=REPORT_S)
+        found = await client.session.call(SANDBOX_REPORT, AskReport(model), timeout_s=REPORT_S)
     except IdunnoError as error:
         return [Finding.plain(f"refusals and changed files are not known: {error}")]
     warnings = list(map(Finding.plain, found.closed_links))
@@ -77,11 +70,11 @@ async def sandbox_warnings(client: Base, model: str, version: int) -> list[Findi
         elif report.version > version:
             warnings += [msgspec.structs.replace(one, text=f"in version {report.version}, {one}") for one in refusals]
         if report.changed:
-            warnings.append(_changed(model, report))
+            warnings.append(loss_of(model, report.version, report.changed, report.to_keep))
         if report.discarded:
             files = listed(report.discarded)
             loss = f"a process of version {report.version} has ended, and its changes to {files} were discarded"
-            warnings.append(_lacking_volume(loss, model, report))
+            warnings.append(_lacking_volume(loss, model, report.to_keep))
     if nodes := ", ".join(found.silent):
         warnings.append(Finding.plain(f"refusals and changed files on {nodes} are not known: see `idunno members`"))
     return warnings
@@ -143,22 +136,23 @@ def _app_by_file(launch: Launch, files: Collection[str]) -> str:
     return f"{file}:{expression}" if expression else file
 
 
-def _changed(model: str, report: VersionReport) -> Finding:
+def loss_of(model: str, version: int, files: Sequence[str], to_keep: Sequence[str]) -> Finding:
+    """That of the files which a running process has changed."""
     loss = (
-        f"version {report.version} has changed {listed(report.changed)}; that is discarded when its process ends, "
+        f"version {version} has changed {listed(files)}; that is discarded when its process ends, "
         "as at a deploy or restart"
     )
-    return _lacking_volume(loss, model, report)
+    return _lacking_volume(loss, model, to_keep)
 
 
-def _lacking_volume(loss: str, model: str, report: VersionReport) -> Finding:
-    remedy = Remedy(volumes=volumes_for(report.to_keep))
-    return Finding(Kind.CHANGED_FILES, "", f"{loss}: {how_to_keep(model, report.to_keep)}", remedy)
+def _lacking_volume(loss: str, model: str, to_keep: Sequence[str]) -> Finding:
+    remedy = Remedy(volumes=volumes_for(to_keep))
+    return Finding(Kind.CHANGED_FILES, "", f"{loss}: {how_to_keep(model, to_keep)}", remedy)
 
 
-async def _report(client: Base, model: str) -> SandboxReport:
+async def _report(client: Base, model: str, *, is_exact: bool = False) -> SandboxReport:
     try:
-        return await client.session.call(SANDBOX_REPORT, ByModel(model), timeout_s=REPORT_S)
+        return await client.session.call(SANDBOX_REPORT, AskReport(model, is_exact), timeout_s=REPORT_S)
     except IdunnoError as error:  # the command goes on; a node of an earlier release has no such report
         log.info("the refusals and changed files of %s are not known: %s", model, error)
         return SandboxReport()

@@ -5,30 +5,34 @@ File names may be any caller's data. So reports stay in memory, and go only to o
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
 
+from idunno.base.errors import Unavailable
 from idunno.coordinator.links import why_closed
 from idunno.coordinator.state_machine.permissions import owns
-from idunno.features.refusals.api import SANDBOX_REPORT, SandboxReport, VersionReport
+from idunno.features.refusals.api import SANDBOX_REPORT, AskReport, SandboxReport, VersionReport
 from idunno.features.refusals.core import History, merged, with_connections, with_volume
 from idunno.models.findings import Finding
 from idunno.node.system.context import NodeContext
-from idunno.scheduler.api.calls import ByModel
 from idunno.wire.calls import Call, Method, Role, left_s
 from idunno.worker.hosting.loads import ModelLoader
 from idunno.worker.hosting.own_folder import Findings, OwnFolder
 
-OWN_REPORT: Final = Method("model.own-sandbox-report", ByModel, SandboxReport, Role.NODE)
-ASK_S: Final = 2.0
+OWN_REPORT: Final = Method("model.own-sandbox-report", AskReport, SandboxReport, Role.NODE)
+ASK_S: Final = 3.0
+CATCH_UP_S: Final = 1.5
 
 
 class RefusalService:
     def __init__(self, node: NodeContext, loader: ModelLoader) -> None:
         self._node, self._history = node, History()
         node.channels.folders.on_discard = self._on_discard
+        node.channels.folders.is_ephemeral = lambda model: node.machine.configs.of(model).ephemeral
         loader.on_causes = self._on_causes
         node.server.register(OWN_REPORT, self._own_report)
         node.server.register(SANDBOX_REPORT, self._gather)
@@ -41,14 +45,18 @@ class RefusalService:
         if causes:
             self._history.add(model, VersionReport(version, causes=list(causes)))
 
-    async def _own_report(self, call: Call[ByModel]) -> SandboxReport:
-        running = []
-        for folder in self._node.channels.folders.of(call.request.model):
+    async def _own_report(self, call: Call[AskReport]) -> SandboxReport:
+        folders, running = self._node.channels.folders.of(call.request.model), []
+        with suppress(TimeoutError, Unavailable):  # the last list of a container is a few seconds old
+            async with asyncio.timeout(CATCH_UP_S):
+                for folder in folders if call.request.is_exact else ():
+                    await folder.catch_up()
+        for folder in folders:
             found = await folder.inspect()
             running.append(_report_of(folder, found))
         return SandboxReport(merged(running + self._history.of(call.request.model)), has_causes=True)
 
-    async def _gather(self, call: Call[ByModel]) -> SandboxReport:
+    async def _gather(self, call: Call[AskReport]) -> SandboxReport:
         model = call.request.model
         machine = await self._node.cluster.read(left_s(call))
         if (serving := machine.registry.find(model)) is None or not owns(machine, call.actor, model):
@@ -61,6 +69,8 @@ class RefusalService:
         silent = [names[worker.node] for worker in serving.workers if worker.node in errors]
         config = machine.configs.of(model)
         reports = [with_connections(with_volume(one, config.volumes), config) for one in merged(reports)]
+        if config.ephemeral:
+            reports = [replace(one, changed=[], discarded=[], to_keep=[]) for one in reports]
         closed = [why_closed(machine, model, target) for target in config.targets]
         closed += [why_closed(machine, caller.model, model) for caller in machine.configs.calling(model)]
         is_unused = bool(config.links) and not serving.needs.container

@@ -10,6 +10,7 @@ from idunno.base.text import document_text
 from idunno.cli.common import render
 from idunno.cli.common.options import TEXT, Section, group
 from idunno.cli.common.running import note, result, usage, work
+from idunno.features.discarded.cli import ending_work, yes_option
 from idunno.models.hosted.variables import BYTES_MAX, check_name
 
 
@@ -20,7 +21,8 @@ def secret() -> None:
 
 @secret.command("set", example="idunno secret set DATABASE_URL", context_settings={"allow_extra_args": True})
 @click.argument("name", type=TEXT)
-def set_secret(name: str) -> None:
+@yes_option
+def set_secret(name: str, yes: bool) -> None:
     """Set the secret NAME, from a prompt or from standard input.
 
     A value of one line loses its line break; one of several, such as a PEM key, is kept exactly.
@@ -29,7 +31,7 @@ def set_secret(name: str) -> None:
     if "=" in name or click.get_current_context().args:
         raise usage("give only the name, and the value at the prompt or on standard input: others can see arguments")
     value = read_secret(f"value of {check_name(name)}", f"secret set {name}")
-    work(lambda cluster: cluster.set_secret(name, value, told=note))
+    ending_work(lambda cluster: cluster.set_secret(name, value, told=note), yes=yes)
     result({"name": name}, f"{name} is set")
 
 
@@ -62,9 +64,10 @@ def ls() -> None:
 @secret.command("rm", example="idunno secret rm DATABASE_URL")
 @click.argument("name", type=TEXT)
 @click.option("--force", is_flag=True, help="Also if a running version uses it. That fails until it is set again.")
-def rm(name: str, force: bool) -> None:
+@yes_option
+def rm(name: str, force: bool, yes: bool) -> None:
     """Remove the secret NAME."""
-    work(lambda cluster: cluster.remove_secret(name, force=force))
+    ending_work(lambda cluster: cluster.remove_secret(name, force=force), yes=yes)
     result({"name": name}, f"{name} removed")
 
 

@@ -12,6 +12,7 @@ from idunno.base.text import escaped
 from idunno.cli.common import render
 from idunno.cli.common.options import LOCAL, MODEL, NODE, Count, Section, group
 from idunno.cli.common.running import agree, can_ask, note, result, usage, work
+from idunno.features.discarded.cli import ending_work, get_sets
 from idunno.features.volumes.core.words import FLAWS, age, in_words
 from idunno.models.hosted.sizes import exact_size
 
@@ -46,8 +47,18 @@ def show(name: str) -> None:
 @click.argument("name", type=MODEL)
 @click.argument("folder", type=LOCAL)
 @click.option("--copy", type=Count(min=1), metavar="N", help="A stored copy. [default: a fresh one]")
-def get(name: str, folder: Path, copy: int | None) -> None:
-    """Save the files of the volume of NAME in FOLDER, which must be new or empty."""
+@click.option("--discarded", is_flag=True, help="Instead, what its ended processes have written outside a volume.")
+def get(name: str, folder: Path, copy: int | None, discarded: bool) -> None:
+    """Save the files of the volume of NAME in FOLDER, which must be new or empty.
+
+    --discarded needs no volume, and saves one subfolder for each process: see
+    `idunno docs discarded-files`.
+    """
+    if discarded and copy:
+        raise usage("discarded files are no copy of a volume: give --discarded or --copy")
+    if discarded:
+        get_sets(name, Path(folder))
+        return
     saved = work(lambda cluster: cluster.get_volume(name, folder, copy=copy or 0))
     what = in_words(saved) if copy else "the present files"
     result(saved, f"saved {what} in {folder}: {render.size(saved.size)}")
@@ -61,7 +72,7 @@ def put(name: str, folder: Path, yes: bool) -> None:
     """Replace all files of the volume of NAME with FOLDER, as `volume get` writes it. The app
     restarts, and its present files are kept as a copy."""
     confirm = partial(_confirm, f"replace all files of {name} with those in {folder}", yes=yes)
-    work(lambda cluster: cluster.put_volume(name, folder, confirm=confirm))
+    ending_work(lambda cluster: cluster.put_volume(name, folder, confirm=confirm), yes=yes)
     info = work(lambda cluster: cluster.volume(name))
     result(info, f"the volume of {name} has the files of {folder}")
     _show_undo(info)
@@ -70,7 +81,7 @@ def put(name: str, folder: Path, yes: bool) -> None:
 @volume.command("move", example="idunno volume move notes n2")
 @click.argument("name", type=MODEL)
 @click.argument("node", type=NODE, required=False)
-@click.option("--yes", is_flag=True, help="Do not ask before a move that changes the app's paths.")
+@click.option("--yes", is_flag=True, help="Do not ask before changing the app's paths, or discarding its files.")
 def move(name: str, node: str | None, yes: bool) -> None:
     """Move NAME with its volume to NODE, or to any other worker. No write is lost, and requests
     wait."""
@@ -78,7 +89,7 @@ def move(name: str, node: str | None, yes: bool) -> None:
 
     if work(lambda cluster: warn_of_paths(cluster, name, node or "")) and can_ask() and not yes:
         agree(f"Move {name}?")
-    info = work(lambda cluster: cluster.move_volume(name, node))
+    info = ending_work(lambda cluster: cluster.move_volume(name, node), yes=yes)
     result(info, f"the volume of {name} is on {info.node}")
 
 
@@ -109,7 +120,7 @@ def restore(name: str, copy: int | None, rollback: bool, yes: bool) -> None:
         if can_ask() and not yes:
             agree(f"Restore the volume of {name}?")
         note("this waits up to 35 s, until a removed node can no longer run the app")
-    restored = work(lambda cluster: cluster.restore_volume(name, copy=planned.number, **options))
+    restored = ending_work(lambda cluster: cluster.restore_volume(name, copy=planned.number, **options), yes=yes)
     result(restored, f"the volume of {name} is restored from {in_words(restored)}")
     if is_held:
         _show_undo(work(lambda cluster: cluster.volume(name)), rollback=rollback)
@@ -133,7 +144,7 @@ def delete(name: str, copy: int | None, yes: bool) -> None:
             raise usage(f"this permanently deletes the files of {name}: confirm it with --yes")
         note(f"`idunno volume get {name} FOLDER` saves its files")
         agree(f"Permanently delete the volume of {name}, with its copies?")
-    work(lambda cluster: cluster.delete_volume(name))
+    ending_work(lambda cluster: cluster.delete_volume(name), yes=yes)
     result(info, f"the volume of {name} is deleted" + ("; the app restarts with a new one" if info.paths else ""))
 
 

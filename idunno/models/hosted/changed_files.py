@@ -40,6 +40,12 @@ def is_data(path: str) -> bool:
     return not _FILES.fullmatch(name) and not any(map(_FOLDERS.fullmatch, folders))
 
 
+def family_of(path: str) -> tuple[str, ...]:
+    """What files have in common that an app writes in the same way: their folder and suffix."""
+    *folders, name = path.split("/")
+    return *("*" if _GENERATED.fullmatch(one) else one for one in folders), posixpath.splitext(name)[1]
+
+
 def listed(files: Sequence[str]) -> str:
     shown = ", ".join(files[:NAMES_SHOWN])
     return f"{shown} and more files" if len(files) > NAMES_SHOWN else shown
@@ -108,7 +114,7 @@ def volumes_for(paths: Sequence[str]) -> tuple[str, ...]:
 
 def _command_to_keep(model: str, paths: Sequence[str]) -> str:
     flags = " ".join(f"--volume {shlex.quote(path)}" for path in volumes_for(paths) or ["PATH"])
-    return f"`idunno config {model} {flags}` keeps what it writes from then on"
+    return f"`idunno config {model} {flags}` keeps such files"
 
 
 def _is_valid(path: str) -> bool:

@@ -14,7 +14,8 @@ _MARK: Final = "{,.*}"
 """After the path of such a database. The comma keeps clients of 0.6.0 from advising that path."""
 _JOURNAL: Final = ".wal"
 _CHROMA: Final = "chroma.sqlite3"
-_HEADER_BYTES: Final = 12
+_HEADER_BYTES: Final = 16
+_SQLITE_HEADER: Final = b"SQLite format 3\0"
 
 
 def has_companions(path: str) -> bool:
@@ -32,18 +33,28 @@ def database_of(path: str) -> str:
 
 
 def is_duckdb(start: bytes) -> bool:
-    return start[8:_HEADER_BYTES] == b"DUCK"
+    return start[8:12] == b"DUCK"
 
 
 def is_duckdb_file(path: str) -> bool:
+    return is_duckdb(_header(path))
+
+
+def is_database_file(path: str) -> bool:
+    """Whether it is one of SQLite or DuckDB."""
+    header = _header(path)
+    return header == _SQLITE_HEADER or is_duckdb(header)
+
+
+def _header(path: str) -> bytes:
     """A process that has the file open must not call this, since it would lose its locks."""
     try:
         if not stat.S_ISREG(os.lstat(path).st_mode):
-            return False
+            return b""
         with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
-            return is_duckdb(os.pread(file.fileno(), _HEADER_BYTES, 0))
+            return os.pread(file.fileno(), _HEADER_BYTES, 0)
     except OSError:  # the app has removed it
-        return False
+        return b""
 
 
 def folder_advice(path: str) -> str:

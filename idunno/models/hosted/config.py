@@ -43,6 +43,7 @@ _LATER: Final = {
     "cache_dirs": (10, "a cache directory"),
     "cache_size": (10, "a cache size"),
     "sleep_after": (11, "sleep-after"),
+    "ephemeral": (11, "ephemeral"),
 }
 """The fields that later versions brought, and what messages call them."""
 MEMORY_MIN: Final = 10**7
@@ -81,6 +82,7 @@ class ModelConfig(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     cache_dirs: tuple[str, ...] = ()  # the folders of its containers that each worker keeps
     cache_size: int = 0  # their limit together on one worker, in bytes
     sleep_after: int = 0  # the idle seconds after which its processes end, until the next request
+    ephemeral: bool = False  # its files outside a volume cause no warning
 
     def __bool__(self) -> bool:
         return self != NO_CONFIG

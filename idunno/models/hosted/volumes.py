@@ -15,6 +15,12 @@ VOLUMES_SINCE: Final = 9
 """The state machine version that brought them."""
 HISTORY_SINCE: Final = 10
 """The one that brought more copies, their marks, and restores on a living holder."""
+TAKEOVER_SINCE: Final = 11
+"""The one from which a new path takes over the files of a process."""
+DISCARDED_DAYS: Final = 14
+"""How long a node keeps the files that an ended process has written outside a volume."""
+DISCARDED_SMALL_BYTES: Final = 100 * 10**6
+"""Up to this size, the most valuable of them stay even on a short disk."""
 CLEAN: Final = "clean"
 """The consistency of a copy that was made between requests, or after an orderly stop."""
 BUSY: Final = "busy"

@@ -47,6 +47,7 @@ KINDS: Final = {
     "model-crashes": ("models crash often", "idunno top"),
     "model-settings": ("models run with earlier settings", "idunno models"),
     "state-lost": ("apps have lost their state for lack of memory", "idunno assignments"),
+    "no-volume": ("apps have a database outside a volume", "idunno models"),
     "model-workers": ("models have too few workers", "idunno models"),
     "volume-full": ("volumes are full", "idunno volume ls"),
     "volume-copy": ("volumes cannot be copied", "idunno volume ls"),

@@ -19,6 +19,7 @@ from idunno.scheduler.state.unconfined import runs_code
 from idunno.wire.calls import Call, Empty
 from idunno.worker.core.model_memory import Key
 from idunno.worker.core.process_spec import ProcessSpec
+from idunno.worker.discarded.sets import DiscardedSets
 from idunno.worker.hosting.runner import Runner
 from idunno.worker.hosting.volume_access import EndProcess, Spawn, VolumeAccess, VolumeBusy
 
@@ -33,8 +34,8 @@ NOT_HELD: Final = "no leader has confirmed that this node holds its volume: see 
 class HeldVolumes(VolumeAccess):
     """`directory`: the node's."""
 
-    def __init__(self, node: NodeContext, directory: str) -> None:
-        self._node, self._folder = node, Path(directory, VOLUMES)
+    def __init__(self, node: NodeContext, directory: str, discarded: DiscardedSets | None = None) -> None:
+        self._node, self._folder, self._discarded = node, Path(directory, VOLUMES), discarded
         self._holder: Holder | None = None
         self._is_running = False
         node.applier.subscribe(self._follow, ModelChanged)
@@ -105,7 +106,8 @@ class HeldVolumes(VolumeAccess):
             from idunno.worker.volumes.holder import Holder  # it would slow the start of every node
             from idunno.worker.volumes.holding import HolderNode
 
-            self._holder = Holder(HolderNode(node.id, node.cluster, node.files, self._folder, node.now_ms))
+            holder = HolderNode(node.id, node.cluster, node.files, self._folder, node.now_ms, self._discarded)
+            self._holder = Holder(holder)
 
     def _follow(self, index: Index, effect: Effect) -> None:
         self._begin_if_needed()

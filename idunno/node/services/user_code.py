@@ -30,6 +30,7 @@ from idunno.scheduler.core.placement.holders import eligible
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.core.training_names import CONVERSIONS, TRAININGS
 from idunno.worker.caches import CacheSweeper
+from idunno.worker.discarded.sets import DiscardedSets
 from idunno.worker.environments.environments import Environments
 from idunno.worker.hosting.model_code import ModelCode
 
@@ -83,8 +84,13 @@ class UserCode:
         self._images: Images | None = None
         self._fetched: FetchedStore | None = None
         self.containers: ContainerCheck | None = None
-        self.volumes = None if sandboxes is None else HeldVolumes(node, sandboxes.directory)
+        self.discarded: DiscardedSets | None = None
+        self.volumes: HeldVolumes | None = None
         if sandboxes is not None:
+            self.discarded = sets = DiscardedSets(sandboxes.directory, sandboxes.limits, node.cluster, node.wall_ms)
+            node.channels.folders.on_loaded = sets.on_loaded
+            node.applier.subscribe(lambda index, effect: sets.on_change(), ModelChanged)
+            self.volumes = HeldVolumes(node, sandboxes.directory, sets)
             self.containers = ContainerCheck(
                 node, introduction, config.containers, _why_no_containers, lambda: sandboxes.podman.trial()
             )
@@ -112,6 +118,8 @@ class UserCode:
             node.applier.subscribe(self._follow, VersionMade, RosterChanged)
 
     def start(self) -> None:
+        if self.discarded is not None:
+            self.discarded.open()
         if self.volumes is not None:
             self.volumes.open()
         if self.containers is not None:
@@ -132,6 +140,8 @@ class UserCode:
         await self._tasks.end()
         if self.volumes is not None:
             await self.volumes.close()
+        if self.discarded is not None:
+            await self.discarded.close()
         if self.containers is not None:
             await self.containers.stop()
         for trainer in self._trainers:

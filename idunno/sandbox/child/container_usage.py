@@ -7,10 +7,10 @@ import struct
 from typing import Final, NamedTuple
 
 from idunno.base.memory_files import memory_file
+from idunno.sandbox.volumes.changes import CHANGES_MAX, Change
 
 _SUMS: Final = struct.Struct("dqqqqq")
-_CHANGE: Final = struct.Struct("q200s201s")
-CHANGES_MAX: Final = 16
+_CHANGE: Final = struct.Struct("q200s?201s")
 _NUMBER: Final = struct.Struct("q")
 _ASKED_AT: Final = _SUMS.size + CHANGES_MAX * _CHANGE.size
 _ANSWERED_AT: Final = _ASKED_AT + _NUMBER.size
@@ -28,14 +28,6 @@ class Usage(NamedTuple):
     cache_excess_bytes: int = 0  # what it has added since they are full
 
 
-class Change(NamedTuple):
-    """A file that a container has written."""
-
-    time_ns: int
-    path: str
-    to_keep: str = ""  # the path for a volume
-
-
 class UsageFile:
     """The memory file. It reads as zeros before the first write, and after `close`."""
 
@@ -49,13 +41,15 @@ class UsageFile:
         return Usage(*_SUMS.unpack(self._read(_SUMS.size, 0)))
 
     def write_changes(self, changes: list[Change]) -> None:
-        content = b"".join(_CHANGE.pack(time_ns, *map(os.fsencode, paths)) for time_ns, *paths in changes)
+        rows = ((one.time_ns, os.fsencode(one.path), one.is_database, os.fsencode(one.to_keep)) for one in changes)
+        content = b"".join(_CHANGE.pack(*row) for row in rows)
         os.pwrite(self.descriptor, content.ljust(CHANGES_MAX * _CHANGE.size, b"\0"), _SUMS.size)
 
     def read_changes(self) -> list[Change]:
-        """The latest ones, without logs and caches."""
+        """As from `most_telling`."""
         rows = _CHANGE.iter_unpack(self._read(CHANGES_MAX * _CHANGE.size, _SUMS.size))
-        return [Change(time_ns, *map(_text, paths)) for time_ns, *paths in rows if time_ns]
+        changes = (Change(time_ns, _text(path), flag, _text(to_keep)) for time_ns, path, flag, to_keep in rows)
+        return [one for one in changes if one.time_ns]
 
     def ask_for_changes(self) -> int:
         """Returns the number that `answered` reaches when they have been listed again."""

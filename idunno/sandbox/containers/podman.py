@@ -20,13 +20,13 @@ from idunno.sandbox.child.container import helper_command
 from idunno.sandbox.containers.configuration import error_in, search_path
 from idunno.sandbox.containers.enclosure import GIVEN
 from idunno.sandbox.containers.requirements import why_not, why_old_podman, with_fix
-from idunno.sandbox.volumes.layout import FILES, SUBORDINATE, VOLUMES
+from idunno.sandbox.volumes.layout import CONTAINERS, DISCARDED, FILES, SUBORDINATE, VOLUMES
 
 __all__ = ["FOLDER", "GIVEN", "Podman", "helper_variables", "remove_all", "why_not"]
 
 log = logging.getLogger("idunno.worker")
 
-FOLDER: Final = "containers"
+FOLDER: Final = CONTAINERS
 COMMAND_S: Final = 60.0
 REMOVAL_S: Final = 600.0
 _SCRATCH: Final = "scratch-"
@@ -85,9 +85,11 @@ class Podman:
 
 def remove_all(directory: str | Path) -> None:
     """Remove the images and containers' files of a node that does not run, also those in its
-    volumes. Raises OSError."""
+    volumes and sets. Raises OSError."""
     for mark in Path(directory, VOLUMES).glob(f"*/{SUBORDINATE}"):
         _remove_now(mark.with_name(FILES).absolute())
+    for mark in list(Path(directory, DISCARDED).glob(f"*/{SUBORDINATE}")):
+        _remove_now(mark.parent.absolute())
     folder = Path(directory, FOLDER).absolute()
     if not folder.exists():
         return

@@ -23,7 +23,8 @@ from idunno.ipc.parent import die_with
 from idunno.sandbox.containers.commands import remove_folder
 from idunno.sandbox.containers.pidfds import pidfd_open, pidfd_send_signal
 from idunno.sandbox.containers.users import new_users
-from idunno.sandbox.volumes import incoming, owners, packing, parts, places, trees
+from idunno.sandbox.volumes import discarded, incoming, owners, packing, parts, places, trees
+from idunno.sandbox.volumes.changes import Change
 from idunno.sandbox.volumes.layout import FILES, MIRROR
 from idunno.sandbox.volumes.mirror import Mirror
 
@@ -37,7 +38,7 @@ GROWTH_BYTES: Final = 256 * 1024**2
 
 
 class Jobs:
-    """The work on one volume's folder. `root_id` is as in `owners.in_container`."""
+    """The work on the folder of one volume or set. `root_id` is as in `owners.in_container`."""
 
     def __init__(self, folder: Path, root_id: int | None) -> None:
         self._folder, self._files, self._root_id = folder, folder / FILES, root_id
@@ -89,6 +90,16 @@ class Jobs:
 
     def places(self, paths: list[str]) -> list[str]:
         return places.stored_at(self._files, paths)
+
+    def taken_from(self, name: str) -> list[str]:
+        return places.Places(self._files, warn=lambda text: None).taken_from(name)
+
+    def tidy_set(self, foreign: list[str]) -> None:
+        for path in discarded.tidy(self._folder, foreign):
+            _remove(path)
+
+    def changes(self, since_ns: int, taken: list[str]) -> tuple[int, list[Change]]:
+        return discarded.changes_in(self._files, since_ns, taken)
 
     def take_back(self) -> None:
         self.remove_leftovers()  # no later helper has the rights

@@ -18,13 +18,12 @@ from typing import Final
 from idunno.sandbox.caches.opened import OpenCaches
 from idunno.sandbox.containers import creation
 from idunno.sandbox.containers.enclosure import CACHES, VOLUME, Enclosure
-from idunno.sandbox.volumes.layout import VolumeMount
+from idunno.sandbox.volumes.discarded import Takeover
+from idunno.sandbox.volumes.layout import WHOLE, VolumeMount
 from idunno.sandbox.volumes.owners import Owner, give_to
 from idunno.sandbox.volumes.places import Places, Warn, code_refusal
 from idunno.sandbox.volumes.replaced_links import WatchedLink, held
 
-WHOLE: Final = "/.idunno-volume"
-"""Where links lead, in the container."""
 LINKS_MAX: Final = 40
 TABLE_BYTES_MAX: Final = 1024 * 1024
 NAMES_SHOWN: Final = 5
@@ -124,7 +123,7 @@ class VolumeMounts:
         variables: Mapping[str, str],
     ) -> None:
         self._enclosure, self._top = enclosure, Path(volume.files)
-        self._image = image
+        self._image, self._discarded = image, volume.discarded
         user, home = self._image.account(settings.user)
         self._root_id = enclosure.users.root_id
         self._owner = Owner(self._root_id + user.user, self._root_id + user.group)
@@ -142,7 +141,7 @@ class VolumeMounts:
         for target, path in sorted(self.targets.items()):
             if target.parent == target or any(file.is_relative_to(target) for file in code):
                 raise code_refusal(path)
-            place = places.prepare(path, self._image.find(target), self._spellings(target))
+            place = places.prepare(path, self._image.find(target), self._spellings(target), self._takeover(target))
             source = VOLUME / place.path.relative_to(self._top)
             if ":" in f"{source}{target}":
                 raise OSError(f"the volume path {path} leads to a name with a colon, which Podman cannot mount")
@@ -168,6 +167,11 @@ class VolumeMounts:
             str(target): WatchedLink(held(files.find(target.parent) / target.name), held(place), warn)
             for target, place in self._links.items()
         }
+
+    def _takeover(self, target: PurePosixPath) -> Takeover | None:
+        if not self._discarded:
+            return None
+        return Takeover.of(self._discarded, self._image.find("/"), target.relative_to("/"), is_whole=False)
 
     def _target(self, path: str) -> PurePosixPath:
         return self._image.resolved(self._home / path[2:] if path.startswith("~/") else self._working / path)

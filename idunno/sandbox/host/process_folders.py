@@ -17,10 +17,11 @@ from typing import Final, TypeVar
 from idunno.base.tasks import in_thread
 from idunno.sandbox.child.packages import LIBRARIES
 from idunno.sandbox.host import folders
+from idunno.sandbox.volumes.layout import OWN, SANDBOXES
 
 log = logging.getLogger("idunno.worker")
 
-FOLDER: Final = "sandboxes"
+FOLDER: Final = SANDBOXES
 FIXED: Final = "volume-"
 """Before a model's name. Apps have stored these paths, so they must never change."""
 TURN_S: Final = 120.0
@@ -36,7 +37,7 @@ class ProcessFolder:
 
     def __init__(self, path: str, on_removed: Callable[[], None]) -> None:
         self.path, self._on_removed = path, on_removed
-        self.given, self.own = f"{path}/given", f"{path}/own"  # to read, and to write
+        self.given, self.own = f"{path}/given", f"{path}/{OWN}"  # to read, and to write
         self._in_use, self._is_removed = threading.Lock(), False
 
     def use(self, work: Callable[[], T]) -> T:

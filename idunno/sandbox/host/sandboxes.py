@@ -35,7 +35,7 @@ from idunno.sandbox.host.connect_calls import supervise_connects
 from idunno.sandbox.host.limits import CACHE_MARGIN, Limits, PrintMeter, above_own_limit, exceeded_limit, memory_of
 from idunno.sandbox.host.memory_guard import MemoryGuard
 from idunno.sandbox.host.process_folders import ProcessFolder, ProcessFolders
-from idunno.sandbox.volumes.layout import VolumeMount
+from idunno.sandbox.volumes.layout import LAYERS, VolumeMount
 
 if TYPE_CHECKING:
     from idunno.sandbox.containers.podman import Podman
@@ -79,7 +79,7 @@ class ContainerFiles:
     """What the node holds for the container of one process."""
 
     def __init__(self, podman: Podman, caches: Caches | None, limits: Limits) -> None:
-        self._podman, self._scratch = podman, podman.new_scratch()
+        self._podman, self.folder = podman, podman.new_scratch()
         self.usage = UsageFile()
         reserve_bytes = limits.store_floor_bytes + CACHE_MARGIN
         self.caches = None if caches is None else CachePlan(*caches, podman.caches, reserve_bytes)
@@ -113,7 +113,7 @@ class ContainerFiles:
         container = ContainerPlan(
             image,
             self._podman.images,
-            self._scratch,
+            f"{self.folder}/{LAYERS}",  # so that the node owns the folder, and may rename it
             plan.write,
             ports,
             self.usage.descriptor,
@@ -130,7 +130,7 @@ class ContainerFiles:
         self.usage.close()
         if self._hold is not None:
             await self._hold.close()
-        await self._podman.remove(self._scratch)
+        await self._podman.remove(self.folder)
 
 
 def _planned(cards: Cards) -> CardPlan:
@@ -359,6 +359,8 @@ class Sandboxes:
             overrides |= {**gpu.variables, "XDG_RUNTIME_DIR": own}  # some builds of Mesa crash without that
         if volume is not None:
             plan, inherited = plan._replace(volume=volume.files, file_bytes_max=2 * SIZE_MAX), (*inherited, volume.lock)
+            if volume.discarded and not image:
+                plan = plan._replace(read=[*plan.read, volume.discarded])
         container, supervisor = None, None
         try:
             container = ContainerFiles(self.podman, caches, limits) if image else None

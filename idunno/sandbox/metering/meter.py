@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import heapq
 import os
-import stat
 import threading
 import time
 from collections.abc import Callable, Container, Iterator
@@ -13,13 +11,14 @@ from functools import cache
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple, TypeVar
 
-from idunno.models.hosted.changed_files import has_sources, is_data, path_to_keep
+from idunno.models.hosted.changed_files import has_sources, path_to_keep
 from idunno.models.hosted.companions import is_duckdb_file
 from idunno.sandbox.caches.opened import OpenCaches
 from idunno.sandbox.child import namespaces
-from idunno.sandbox.child.container_usage import CHANGES_MAX, Change, Usage, UsageFile
+from idunno.sandbox.child.container_usage import Usage, UsageFile
 from idunno.sandbox.metering.counters import GONE, CounterReader
 from idunno.sandbox.metering.pace import ENTRY_BYTES, PAUSE_FACTOR, FilesPace, MemoryPace, Work
+from idunno.sandbox.volumes.changes import Change, change_of, most_telling
 
 TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 SHARES_PAUSE_MAX_S: Final = 5.0
@@ -138,13 +137,16 @@ class Meter:
         in_memory = sum(size for (is_memory, _), size in unlinked.items() if is_memory)
         self._memory_file_bytes = in_memory + self._segment_bytes()
         stored = sum(unlinked.values()) - in_memory
-        latest = [Change(0, "")] * CHANGES_MAX
-        for path, found in self._written():
-            stored += found.st_blocks * 512 + ENTRY_BYTES
-            if found.st_ctime_ns > latest[0].time_ns and _has_data(path, found) and path not in self._kept:
-                heapq.heapreplace(latest, Change(found.st_ctime_ns, path))
+
+        def changes() -> Iterator[Change | None]:
+            nonlocal stored
+            for path, found in self._written():
+                stored += found.st_blocks * 512 + ENTRY_BYTES
+                yield change_of(path, found, f"{self._first}/root{path}")
+
+        listed = most_telling(one for one in changes() if one is not None and one.path not in self._kept)
         self._stored_bytes = stored
-        self._file.write_changes(list(self._with_paths_to_keep([one for one in latest if one.path])))
+        self._file.write_changes(list(self._with_paths_to_keep(listed)))
 
     def _with_paths_to_keep(self, changes: list[Change]) -> Iterator[Change]:
         @cache
@@ -153,8 +155,8 @@ class Meter:
             return is_home or has_sources(f"{self._first}/root{folder}")
 
         for one in changes:
-            file, is_duckdb = one.path.removesuffix("-wal"), is_duckdb_file(f"{self._first}/root{one.path}")
-            yield one._replace(to_keep=path_to_keep(file, self._working, "/", has_code, is_duckdb=is_duckdb))
+            is_duckdb = is_duckdb_file(f"{self._first}/root{one.path}")
+            yield one._replace(to_keep=path_to_keep(one.path, self._working, "/", has_code, is_duckdb=is_duckdb))
 
     def _written(self) -> Iterator[tuple[str, os.stat_result]]:
         """By their paths in the container. `fwalk` follows no link that replaces a folder."""
@@ -171,10 +173,6 @@ class Meter:
                 with suppress(*GONE):
                     results.append(measure(f"{self._processes}/{name}"))
         return results
-
-
-def _has_data(path: str, found: os.stat_result) -> bool:
-    return stat.S_ISREG(found.st_mode) and found.st_size > 0 and not path.startswith("/run/") and is_data(path)
 
 
 def _open_segments(process: Path) -> BinaryIO | None:

@@ -1,4 +1,4 @@
-"""The names in the folder of a volume, and what a process gets of it."""
+"""The names in the folders of volumes and discarded files, and what a process gets of them."""
 
 from __future__ import annotations
 
@@ -20,6 +20,19 @@ RELEASED: Final = "released"
 FIXED_PATHS: Final = "fixed-paths"
 """Exists if the app's resolved paths have no epoch (real_paths.py). A folder that 0.6.0 has made
 lacks it: its app may compare them with those that it has stored."""
+WHOLE: Final = "/.idunno-volume"
+"""In a container: where the links to its volume lead."""
+SANDBOXES: Final = "sandboxes"
+"""In a node's directory. It has a folder for each sandboxed process."""
+CONTAINERS: Final = "containers"
+"""In a node's directory. It has Podman's files, and a folder for each container."""
+DISCARDED: Final = "discarded"
+"""In a node's directory. It has a folder for each set, with FILES, SUBORDINATE and RECORD."""
+RECORD: Final = "record"
+OWN: Final = "own"
+"""In the folder of a sandboxed process: what becomes the FILES of its set."""
+LAYERS: Final = "layers"
+"""In the folder of a container: Podman's layers, of which one becomes the FILES of its set."""
 
 
 class VolumeMount(NamedTuple):
@@ -28,6 +41,7 @@ class VolumeMount(NamedTuple):
     files: str
     paths: Sequence[str]
     lock: int  # a descriptor, which it keeps open
+    discarded: str = ""  # the files of the set that its new paths take over
 
     @property
     def model(self) -> str:

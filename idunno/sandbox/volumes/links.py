@@ -17,11 +17,15 @@ from idunno.ipc import refusals
 from idunno.models.findings import Gain
 from idunno.models.hosted.link_advice import Advice
 from idunno.sandbox.volumes import replaced_links, trees
+from idunno.sandbox.volumes.discarded import Takeover
 from idunno.sandbox.volumes.places import Places, code_refusal, remove
 
 
-def link_paths(top: Path, paths: Sequence[str], working: Path, home: Path, code: Sequence[Path]) -> dict[Path, Path]:
-    """Returns the target of each link. `code`: what no path may contain. Raises OSError."""
+def link_paths(
+    top: Path, paths: Sequence[str], working: Path, home: Path, code: Sequence[Path], discarded: str = ""
+) -> dict[Path, Path]:
+    """Returns the target of each link. `code`: what no path may contain. `discarded`: as in
+    VolumeMount. Raises OSError."""
     places = Places(top, partial(refusals.warn, str(home)), follows=lambda link: _leads_out(link, located))
     located: dict[Path, str] = {_locate(path, places, working, home): path for path in paths}
     links: dict[Path, Path] = {}
@@ -32,7 +36,8 @@ def link_paths(top: Path, paths: Sequence[str], working: Path, home: Path, code:
             raise OSError(f"this version's folder is read-only, so it cannot have {path}: deploy with `--container`")
         if not links.keys().isdisjoint(link.parents):
             continue
-        links[link] = places.prepare(path, link).path
+        takeover = Takeover.of(discarded, home, link.relative_to(home), is_whole=True) if discarded else None
+        links[link] = places.prepare(path, link, takeover=takeover).path
         link.parent.mkdir(parents=True, exist_ok=True)
         remove(link)
         link.symlink_to(links[link])

@@ -21,6 +21,7 @@ from idunno.formats.volume_copies import PLACES_FILE
 from idunno.models.hosted.companions import folder_advice, has_companions, is_duckdb_file
 from idunno.models.hosted.downloads import is_download
 from idunno.sandbox.volumes import trees
+from idunno.sandbox.volumes.discarded import Overlay, Takeover, is_real_folder
 
 RECORD_BYTES_MAX: Final = 1024 * 1024
 SQLITE_JOURNALS: Final = ("-wal", "-journal")
@@ -28,6 +29,7 @@ UNFINISHED: Final = ".idunno-unfinished"
 SAMPLE_BYTES: Final = 64 * 1024
 OFFERED_MAX: Final = 2_000
 """The downloads that are remembered for a place, so that 20 places fit into the record."""
+_TAKEN: Final = "//"
 Warn = Callable[[str], None]
 SetOwner = Callable[[Path, os.stat_result | None], None]
 """Gets a new entry of the volume, and the status of its original if it has one."""
@@ -59,13 +61,17 @@ class Places:
         place = self._known.get(posixpath.normpath(path))
         return [spelling for spelling, its in self._known.items() if its == place]
 
-    def prepare(self, path: str, original: Path, spellings: Sequence[str] = ()) -> Place:
-        """The place of a path, which is filled from `original` at its first use. `spellings`: all
-        that mean this path, the most portable one first."""
+    def prepare(
+        self, path: str, original: Path, spellings: Sequence[str] = (), takeover: Takeover | None = None
+    ) -> Place:
+        """The place of a path, which is filled from `original` at its first use, with the files of
+        `takeover` over it. `spellings`: all that mean this path, the most portable one first."""
         own = posixpath.normpath(path)
         known = next(filter(None, map(self.find, [own, *spellings])), "")
         name = known or _default_place(spellings[0] if spellings else own)
         place = self._with_parents(name)
+        if takeover is not None and not known and not place.is_file() and self._take_over(takeover, name, place):
+            known = name
         is_file = _is_file(path, place, original)
         fingerprint, previous = self._fingerprint(original), self._originals.get(name)
         # A start that failed for lack of its downloads has not used up the first fill.
@@ -74,7 +80,7 @@ class Places:
             self._record(self._known, self._originals | {name: previous})
         if previous == UNFINISHED or (not known and not place.is_file()):
             for ending in (*SQLITE_JOURNALS, "") if is_file else ("",):
-                self._fill(Path(f"{original}{ending}"), Path(f"{place}{ending}"))
+                self._fill(Overlay(Path(f"{original}{ending}")), Path(f"{place}{ending}"))
         if not is_file:
             self._make_folder(place)
         elif has_companions(own) or is_duckdb_file(str(place)):
@@ -99,6 +105,21 @@ class Places:
                 return str(place / path.relative_to(one))
         return ""
 
+    def taken_from(self, discarded: str) -> list[str]:
+        """The paths in this set whose files the volume has."""
+        sources = (str(value).partition("/") for key, value in self._originals.items() if key.endswith(_TAKEN))
+        return [path for name, _, path in sources if name == discarded]
+
+    def _take_over(self, takeover: Takeover, name: str, place: Path) -> bool:
+        """Returns False, and does nothing, if the set has nothing for the place."""
+        if (upper := takeover.overlay().upper) is None:
+            return False
+        endings = ("",) if is_real_folder(upper) else (*SQLITE_JOURNALS, "")
+        filled = [self._fill(takeover.overlay(ending), Path(f"{place}{ending}")) for ending in endings]
+        if all(filled):
+            self._record(self._known, self._originals | {name + _TAKEN: f"{takeover.name}/{takeover.path}"})
+        return True
+
     def _with_parents(self, name: str) -> Path:
         """The app may have left links, or changed the record."""
         place = self._top
@@ -116,20 +137,26 @@ class Places:
             self._set_owner(folder, None)
             trees.sync(folder.parent)
 
-    def _fill(self, original: Path, place: Path) -> None:
-        """A folder exists already if a path in it was set earlier. It gets what it lacks."""
-        if _is_real_folder(place) and self._is_folder(original):
+    def _fill(self, source: Overlay, place: Path) -> bool:
+        """A folder exists already if a path in it was set earlier. It gets what it lacks. Returns
+        False if the volume has its own file in the place of one that a process has written."""
+        if source.top is None:
+            return True
+        if is_real_folder(place) and stat.S_ISDIR(self._top_status(source).st_mode):
+            # A journal of another database would damage the volume's.
             stale = {name + ending for name in os.listdir(place) for ending in SQLITE_JOURNALS}
-            for name in sorted(os.listdir(original), reverse=True):  # a journal before its database
-                if name not in stale:  # it would damage the volume's database
-                    self._fill(original / name, place / name)
-        elif os.path.lexists(original) and not os.path.lexists(place):
-            unfinished = place.with_name(UNFINISHED)
-            remove(unfinished)
-            if self._copy(original, unfinished):
-                trees.sync_tree(unfinished)
-                unfinished.rename(place)
-                trees.sync(place.parent)
+            names = sorted(set(source.names()) - stale, reverse=True)  # a journal before its database
+            filled = [self._fill(source.below(name), place / name) for name in names]
+            return all(filled)
+        if os.path.lexists(place):
+            return source.upper is None
+        unfinished = place.with_name(UNFINISHED)
+        remove(unfinished)
+        if self._copy(source, unfinished):
+            trees.sync_tree(unfinished)
+            unfinished.rename(place)
+            trees.sync(place.parent)
+        return True
 
     def _add_downloads(self, original: Path, place: Path, offered: set[str]) -> bool:
         """Add new weights and caches, since the app cannot download them. Returns whether there
@@ -137,9 +164,9 @@ class Places:
         if self._downloads(original, place) <= offered:
             return False
         if not _has_files(place):
-            self._fill(original, place)  # with the settings beside the weights
+            self._fill(Overlay(original), place)  # with the settings beside the weights
             return True
-        names = os.listdir(original) if _is_real_folder(place) and self._is_folder(original) else []
+        names = os.listdir(original) if is_real_folder(place) and self._is_folder(original) else []
         added = [self._add_downloads(original / name, place / name, offered) for name in names]
         return any(added)
 
@@ -151,16 +178,18 @@ class Places:
         is_brought = is_download(path) and os.path.lexists(original)
         return {hashlib.sha256(os.fsencode(path)).hexdigest()[:12]} if is_brought else set()
 
-    def _copy(self, original: Path, target: Path) -> bool:
-        """Returns False for a pipe, socket or device, which is left out."""
-        status = self._status(original)
+    def _copy(self, source: Overlay, target: Path) -> bool:
+        """Returns False for what is left out: a deleted file, or a pipe, socket or device."""
+        if (original := source.top) is None:
+            return False
+        status = self._top_status(source)
         if stat.S_ISLNK(status.st_mode):
             target.symlink_to(os.readlink(original))
         elif stat.S_ISDIR(status.st_mode):
             target.mkdir()
             target.chmod(status.st_mode & 0o777 | 0o700)
-            for name in os.listdir(original):
-                self._copy(original / name, target / name)
+            for name in source.names():
+                self._copy(source.below(name), target / name)
         elif stat.S_ISREG(status.st_mode):
             shutil.copyfile(original, target)
             target.chmod(status.st_mode & 0o777 | 0o600)
@@ -168,6 +197,10 @@ class Places:
             return False
         self._set_owner(target, status)
         return True
+
+    def _top_status(self, source: Overlay) -> os.stat_result:
+        assert source.top is not None
+        return source.top.lstat() if source.upper else self._status(source.top)
 
     def _status(self, original: Path) -> os.stat_result:
         return original.stat(follow_symlinks=original.is_symlink() and self._follows(original))
@@ -212,7 +245,7 @@ def code_refusal(path: str) -> OSError:
 
 
 def remove(path: Path) -> None:
-    if _is_real_folder(path):
+    if is_real_folder(path):
         shutil.rmtree(path)
     else:
         path.unlink(missing_ok=True)
@@ -220,10 +253,6 @@ def remove(path: Path) -> None:
 
 def _has_files(place: Path) -> bool:
     return place.is_symlink() or place.is_file() or any(files for _, _, files in os.walk(place))
-
-
-def _is_real_folder(path: Path) -> bool:
-    return not path.is_symlink() and path.is_dir()
 
 
 def _default_place(spelling: str) -> str:
@@ -241,8 +270,8 @@ def _is_file(path: str, place: Path, original: Path) -> bool:
 
 def _read(record: Path) -> tuple[dict[str, str], dict[str, str]]:
     """The place of each spelling, and the fingerprint of each place's last original, with its
-    offered downloads under `PLACE/`. Without a valid record, each path has its default place, and
-    keeps the files there."""
+    offered downloads under `PLACE/`, and the set that it has taken over under `PLACE//`. Without a
+    valid record, each path has its default place, and keeps the files there."""
     if record.is_symlink() or not record.is_file() or record.stat().st_size > RECORD_BYTES_MAX:
         return {}, {}
     try:

@@ -118,7 +118,9 @@ class ChildRunner:
         return self._process.exit_reason
 
     async def unsaved_files(self) -> list[str]:
-        return [] if self._own is None else await self._own.changed_now()
+        if self._own is None or self._channels.folders.is_ephemeral(self._own.model):
+            return []
+        return await self._own.changed_now()
 
     async def cpu_times(self) -> dict[int, CpuTimes]:
         return await asyncio.to_thread(times_of_tree, self.pid)
@@ -178,7 +180,7 @@ class ChildRunner:
         timeout_s = request.timeouts.load_s or own_timeout_s or timeout_s
         own = await self._set_up(request, role)
         if sandbox.volume is not None and sandbox.container is None:
-            request = replace(request, volume=sandbox.volume.files)
+            request = replace(request, volume=sandbox.volume.files, discarded=sandbox.volume.discarded)
 
         loaded = await self._call(replace(request, folder=self._folder, gpu=self._gpu), Loaded, LOAD, timeout_s)
         if (loaded.device and loaded.device.id) != (self._gpu and self._gpu.device.id):
@@ -194,6 +196,8 @@ class ChildRunner:
         if (role.is_writable and not role.is_private) or sandbox.container is not None:
             self._own = own
             await own.count_changes_from_now()
+            if process.has_state and not role.is_private:
+                await self._channels.folders.on_loaded(own, sandbox, self)
         if role.is_private:
             process.end_log()  # the rows of a replay or an example reach no log
         elif not role.is_standby:

@@ -7,9 +7,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import stat
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -20,20 +19,22 @@ from idunno.ipc import refusals
 from idunno.ipc.control import WORKING_FOLDER
 from idunno.ipc.masking import Mask
 from idunno.models.findings import Finding
-from idunno.models.hosted.changed_files import NAMES_SHOWN, has_sources, how_to_keep, is_data, listed, path_to_keep
+from idunno.models.hosted.changed_files import NAMES_SHOWN, has_sources, how_to_keep, listed, path_to_keep
 from idunno.models.hosted.companions import is_duckdb_file
 from idunno.models.kinds.run_files import RunFiles
 from idunno.sandbox.child.container_usage import UsageFile
 from idunno.sandbox.host import folders
 from idunno.sandbox.host.sandboxes import ContainerFiles, Sandbox
+from idunno.sandbox.volumes.changes import Change, change_of, most_telling
 from idunno.worker.core.reports import reported_in
+from idunno.worker.hosting.runner import Runner
 from idunno.worker.hosting.shared_files import OUTPUT
 
 log = logging.getLogger("idunno.worker")
 
 PATH_CHARACTERS_MAX: Final = 120
-SQLITE_WAL: Final = "-wal"
-"""SQLite keeps a database's new rows in this file beside it. A reader creates an empty one."""
+FOREIGN: Final = (OUTPUT, refusals.FILE)
+"""The files in the folder that are not the model's."""
 LISTING_S: Final = 30.0
 """The time that a container's supervisor has to list its changes."""
 LISTING_POLL_S: Final = 0.05
@@ -44,9 +45,10 @@ class Findings(NamedTuple):
     causes: list[Finding]
     """Of the exceptions in its code."""
     changed: list[str]
-    """The first few files."""
+    """A few of the files."""
     to_keep: list[str]
     """The paths for a volume that would keep them."""
+    has_database: bool = False
 
 
 class OwnFolder:
@@ -63,12 +65,12 @@ class OwnFolder:
     ) -> None:
         self._container, self._original = container, original
         self.model, self.version, self._path, self._mask = model, version, path, mask
-        self._loaded_ns: int | None = None  # None: changes do not count
+        self.loaded_ns: int | None = None  # None: changes do not count
         self._one_scan = asyncio.Lock()  # the node has few threads
 
     async def count_changes_from_now(self) -> None:
         try:
-            self._loaded_ns = await asyncio.to_thread(self._last_change_ns)
+            self.loaded_ns = await asyncio.to_thread(self._last_change_ns)
         except OSError as error:
             self._log(error)
 
@@ -80,25 +82,31 @@ class OwnFolder:
             self._log(error)
             return Findings([], [], [], [])
 
+    async def catch_up(self) -> None:
+        """Let `inspect` know of all writes before this call. Raises Unavailable."""
+        if self._container is not None and self.loaded_ns is not None:
+            await _renew_changes(self._container.usage)
+
     async def changed_now(self) -> list[str]:
-        """The first few changed files, with all writes before this call. Raises Unavailable."""
-        if self._loaded_ns is None:
+        """A few of the changed files, with all writes before this call. Raises Unavailable."""
+        if self.loaded_ns is None:
             raise Unavailable("its files could not be inspected after its load")
         try:
             async with self._one_scan:
                 changed = await asyncio.to_thread(self._changed)
             if not changed and self._container is not None:
-                await _renew_changes(self._container.usage)
+                await self.catch_up()
                 changed = self._changed()
         except OSError as error:
             raise Unavailable(f"its files cannot be inspected: {reason(error)}") from error
-        return sorted(changed)[: NAMES_SHOWN + 1]
+        return [one.path for one in changed[: NAMES_SHOWN + 1]]
 
     def _findings(self) -> Findings:
         changed = self._changed()
-        names = sorted(changed)[: NAMES_SHOWN + 1]
-        paths = {path for path in changed.values() if self._masked(path) == path}
-        return Findings(*reported_in(refusals.read(self._path), self._mask), names, sorted(paths))
+        names = [*sorted(one.path for one in changed[:NAMES_SHOWN]), *(one.path for one in changed[NAMES_SHOWN:])]
+        paths = {one.to_keep for one in changed if self._masked(one.to_keep) == one.to_keep}
+        has_database = any(one.is_database for one in changed)
+        return Findings(*reported_in(refusals.read(self._path), self._mask), names, sorted(paths), has_database)
 
     def _log(self, error: OSError) -> None:
         log.warning("folder of a process not inspected", extra={"model": self.model, "error": error.strerror})
@@ -109,24 +117,22 @@ class OwnFolder:
             return time.time_ns()
         return max((found.st_ctime_ns for _, found in folders.entries(self._path)), default=0)
 
-    def _changed(self) -> dict[str, str]:
-        """Some changed files, each with its path for a volume."""
-        if self._loaded_ns is None:
-            return {}
+    def _changed(self) -> list[Change]:
+        """As from `most_telling`, with the paths that the model's owner knows."""
+        if self.loaded_ns is None:
+            return []
         if self._container is not None:
-            changes = [one for one in self._container.usage.read_changes() if one.time_ns > self._loaded_ns]
-            return {self._masked(one.path.removesuffix(SQLITE_WAL)): one.to_keep for one in changes}
-        names = {}
+            changes = self._container.usage.read_changes()
+            return [one._replace(path=self._masked(one.path)) for one in changes if one.time_ns > self.loaded_ns]
+        return [
+            one._replace(path=self._shown(one.path), to_keep=self._to_keep(f"{self._path}/{one.path}"))
+            for one in most_telling(self._written(self.loaded_ns))
+        ]
+
+    def _written(self, since_ns: int) -> Iterator[Change | None]:
         for path, found in folders.entries(self._path):
-            if not stat.S_ISREG(found.st_mode) or found.st_ctime_ns <= self._loaded_ns:
-                continue
-            name = os.path.relpath(path, self._path)
-            is_empty_wal = name.endswith(SQLITE_WAL) and not found.st_size
-            if name not in (OUTPUT, refusals.FILE) and not is_empty_wal and is_data(name):
-                names[self._shown(name.removesuffix(SQLITE_WAL))] = self._to_keep(path.removesuffix(SQLITE_WAL))
-            if len(names) > NAMES_SHOWN:
-                break
-        return names
+            if found.st_ctime_ns > since_ns and (name := os.path.relpath(path, self._path)) not in FOREIGN:
+                yield change_of(name, found, path)
 
     def _to_keep(self, file: str) -> str:
         try:
@@ -163,6 +169,10 @@ class OwnFolders:
     def __init__(self) -> None:
         self.on_discard: Callable[[OwnFolder, Findings], None] = lambda folder, found: None
         """Called before a folder with findings is removed."""
+        self.on_loaded: Callable[[OwnFolder, Sandbox, Runner], Awaitable[None]] = lambda *_: asyncio.sleep(0)
+        """Awaited when a process that may have state has loaded."""
+        self.is_ephemeral: Callable[[str], bool] = lambda model: False
+        """Whether a deployment's owner has said that its files need not last."""
         self._folders: list[OwnFolder] = []
 
     def of(self, model: str) -> list[OwnFolder]:
@@ -174,7 +184,7 @@ class OwnFolders:
         async def report() -> None:
             found = await folder.inspect()
             self._folders.remove(folder)
-            if found.changed:
+            if found.changed and not self.is_ephemeral(folder.model):
                 files, remedy = listed(found.changed), how_to_keep(folder.model, found.to_keep)
                 write_log([f"warning: this process has ended, and its changes to {files} are discarded: {remedy}"])
             if found.refusals or found.causes or found.changed:

@@ -14,6 +14,7 @@ from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.schema.volumes import VolumeCommand, VolumeRecord
 from idunno.sdfs.client.file_client import FileClient
 from idunno.wire.calls import Actor, Role
+from idunno.worker.discarded.sets import DiscardedSets
 from idunno.worker.volumes.folders import Epoch, VolumeFolder
 
 PROPOSE_S: Final = 30.0
@@ -28,6 +29,7 @@ class HolderNode:
     files: FileClient
     folder: Path  # of all its volumes
     now_ms: Callable[[], int]  # state machine time
+    discarded: DiscardedSets | None = None
 
 
 def lease_clock_s() -> float:

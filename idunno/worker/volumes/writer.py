@@ -67,12 +67,13 @@ class Writer:
     async def start(self, version: int, spec: ProcessSpec, spawn: Spawn) -> Runner:
         """Raises IdunnoError."""
         folder, measured = self._holding.folder, asyncio.Event()
+        discarded = await self._discarded(version, spec)
         async with folder.locked() as lock:
             await self._tasks.end()
             await self._note_end()
             await self.kills.on_start()
             await folder.prepare_start(in_container=bool(spec.image))
-            mount = VolumeMount(str(folder.files), spec.settings.volumes, lock)
+            mount = VolumeMount(str(folder.files), spec.settings.volumes, lock, discarded)
             runner = await spawn(dataclasses.replace(spec, volume=mount))
         self.quota.on_start(is_other_version=version != self.version)
         self._runner, self._in_container, self.version = runner, bool(spec.image), version
@@ -84,6 +85,13 @@ class Writer:
             await runner.close()
             raise
         return runner
+
+    async def _discarded(self, version: int, spec: ProcessSpec) -> str:
+        """As in VolumeMount."""
+        sets, name = self._holding.node.discarded, self._holding.record.takeover
+        if sets is None or not name:
+            return ""
+        return await sets.for_volume(name, version, spec.settings.volumes, in_container=bool(spec.image))
 
     async def mapped_inodes(self) -> list[int]:
         if (runner := self.running) is None:

@@ -9,11 +9,19 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import Conflict
+from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.records import Record
 from idunno.coordinator.state_machine.schema.snapshot_rows import Row
 from idunno.models.hosted.config import NO_CONFIG, ModelConfig
 
 FORMER_HOSTS_MAX: Final = 1_000
+
+
+class Takeover(Record, frozen=True):
+    """The files of one process, which the new paths of a volume take over (decision 114)."""
+
+    node: NodeId
+    name: str  # of its set
 
 
 class SetConfig(Record, frozen=True, tag="set-config"):
@@ -23,6 +31,7 @@ class SetConfig(Record, frozen=True, tag="set-config"):
     given: ModelConfig
     unset: tuple[str, ...] = ()
     sealed: dict[str, bytes] = msgspec.field(default_factory=dict)  # the given secrets, encrypted for the actor
+    takeover: Takeover | None = None  # from state machine version 11 on
 
 
 class ConfigRecord(Record, frozen=True):

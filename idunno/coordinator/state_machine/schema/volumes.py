@@ -61,6 +61,7 @@ class VolumeRecord(Record, frozen=True):
     is_full: bool = False
     is_missing: bool = False
     replacement: Replacement | None = None  # the last one of this epoch; from version 10 on
+    takeover: str = ""  # the set on the holder that fills new paths in this epoch; from version 11 on
 
     @property
     def open_replacement(self) -> Replacement | None:

@@ -169,6 +169,10 @@ class Registry:
         entry = self._models.get(model)
         return entry.replicas if entry is not None else ()
 
+    def first_version(self, model: str) -> int:
+        """As ModelState.first; 0: not known."""
+        return self._models[model].first if model in self._models else 0
+
     def last_replica(self, model: str) -> int:
         entry = self._models.get(model)
         return entry.last_replica if entry is not None else 0
@@ -251,6 +255,8 @@ class Registry:
             entry = self._models[command.model] = Model(ModelState(command.model, self._evicted_version_max))
         owner = entry.record.owner if command.keep_owner and entry.record is not None else deployer
         entry.last += 1
+        if machine_version >= 11 and not entry.first:
+            entry.first = min((kept.version for kept in entry.versions()), default=entry.last)
         _remember_request(entry, request, entry.last)
         record = with_derived_state(
             ModelRecord(
@@ -414,7 +420,7 @@ class Registry:
         self.get(model)
         entry = self._models.pop(model)
         entry.record, entry.others, entry.pending, entry.rollout, entry.decision = None, {}, 0, None, None
-        entry.history, entry.replicas = (), ()
+        entry.history, entry.replicas, entry.first = (), (), 0
         self._models[model] = entry  # after all models that were undeployed before
         return Done()
 

@@ -72,6 +72,7 @@ class ModelState(Record, frozen=True):
     history: History = ()  # written from state machine version 7 on
     replicas: tuple[Replica, ...] = ()  # of all its versions; written from state machine version 10 on
     last_replica: int = 0  # the highest number that one has had: a worker may still run it
+    first: int = 0  # no earlier deployment of the name has had this version or a later one; from version 11 on
 
 
 class RegistryState(Record, frozen=True):
@@ -84,6 +85,7 @@ class Model:
     __slots__ = (
         "decision",
         "deploys",
+        "first",
         "history",
         "last",
         "last_replica",
@@ -102,12 +104,14 @@ class Model:
         self.others = {record.version: record for record in state.others}
         self.pending, self.rollout, self.decision = state.coming, state.trial, state.decision
         self.history, self.replicas, self.last_replica = state.history, state.replicas, state.last_replica
+        self.first = state.first
 
     def state(self, name: str) -> ModelState:
         timing, others = self.timing.record(), tuple(self.others.values())
         coming = self.pending, self.rollout, self.decision
         later = self.history, self.replicas, self.last_replica
-        return ModelState(name, self.last, self.record, self.deploys, self.rows_done, timing, others, *coming, *later)
+        state = ModelState(name, self.last, self.record, self.deploys, self.rows_done, timing, others, *coming, *later)
+        return msgspec.structs.replace(state, first=self.first)
 
     def versions(self) -> list[ModelRecord]:
         return [self.record, *self.others.values()] if self.record is not None else []

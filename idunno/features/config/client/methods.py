@@ -17,10 +17,18 @@ from idunno.client.connection.base import DEPLOY_S, Base, log, new_request
 from idunno.features.config import api
 from idunno.features.config.api import ConfigInfo
 from idunno.features.config.client import config_of
-from idunno.features.config.core import CONFIG
+from idunno.features.config.core import CONFIG, restarts
 from idunno.features.secrets.client.methods import wait_for_restarts
 from idunno.models.hosted.access import checked_ports
-from idunno.models.hosted.config import ModelConfig, entries, normal_host, size_bytes, timeout_seconds, version_needed
+from idunno.models.hosted.config import (
+    ModelConfig,
+    changed,
+    entries,
+    normal_host,
+    size_bytes,
+    timeout_seconds,
+    version_needed,
+)
 from idunno.models.hosted.links import links_setting
 from idunno.models.hosted.variables import check_name, checked_variables
 from idunno.models.hosted.volumes import normal_folder, normal_path
@@ -42,10 +50,10 @@ class Configs(Base):
         if not info.owner:
             raise NotFound(f"there is no model {model[:80]!r}, and that name has no settings: see `idunno owner ls`")
         try:
-            restarts = await self._call(api.CONFIG_RESTARTS, ByModel(model))
+            pending = await self._call(api.CONFIG_RESTARTS, ByModel(model))
         except (PermissionDenied, Incompatible):  # the caller is no owner, or the node is of 0.5.0
             return info
-        return msgspec.structs.replace(info, failures=restarts.failed)
+        return msgspec.structs.replace(info, failures=pending.failed)
 
     async def set_config(
         self,
@@ -73,6 +81,7 @@ class Configs(Base):
         stop_timeout: int | str = 0,
         sleep_after: int | str = 0,
         allow_images: bool | None = None,
+        ephemeral: bool | None = None,
         unset: Sequence[str] = (),
         told: Callable[[str], None] | None = None,
     ) -> ConfigInfo:
@@ -86,6 +95,8 @@ class Configs(Base):
         each process, as in "2GB". `health` is a path of the web app. Only admins add `hosts`, or
         make them `public`. `volumes` adds folders or files that outlast processes and versions, up
         to `volume_size` (10 GB) in all: see `idunno docs volumes`. `told` gets notices.
+        A new path takes over what the app has written there. `ephemeral` says that its other files
+        need not last, which ends the warnings about them.
 
         `cache_dirs` adds folders of its container that each worker keeps, up to `cache_size`
         (200 GB) in all: see `idunno docs reference/containers`.
@@ -131,8 +142,9 @@ class Configs(Base):
             stop_timeout=timeout_seconds("stop_timeout", stop_timeout),
             sleep_after=timeout_seconds("sleep_after", sleep_after),
             allow_images=allow_images or False,
+            ephemeral=ephemeral or False,
         )
-        switches = {"public": public, "keep-logs": keep_logs, "allow-images": allow_images}
+        switches = {"public": public, "keep-logs": keep_logs, "allow-images": allow_images, "ephemeral": ephemeral}
         turned_off = [key for key, value in switches.items() if value is False]
         change = api.ChangeConfig(model, given, new_request(), (*as_names(unset), *turned_off), values)
         return await change_config(self, change, told)
@@ -141,14 +153,17 @@ class Configs(Base):
 async def change_config(client: Base, change: api.ChangeConfig, told: Callable[[str], None] | None) -> ConfigInfo:
     """Store the change, and wait for the processes. Raises as `set_config` does."""
     from idunno.features.config.client.sources import config_info
-    from idunno.features.refusals.client import warn_of_changed_files
+    from idunno.features.discarded.client.endings import paths_to_add, report_takeover
     from idunno.features.stops.client import reporting_kills
 
     model = check_label("model", change.model)
     _check_types(change.given)
     await client._check_upgraded(*version_needed(change.given, change.unset))
-    if change.given.volumes and set(change.given.volumes) - set((await config_of(client, model)).volumes):
-        await warn_of_changed_files(client, model, told or log.warning)
+    before = await config_of(client, model)
+    if _ends_processes(before, change):
+        wanted = await paths_to_add(client, model, told or log.warning, change.given.volumes)
+        given = msgspec.structs.replace(change.given, volumes=(*change.given.volumes, *wanted))
+        change = msgspec.structs.replace(change, given=given)
     deadline = client._deadline(DEPLOY_S)
     async with reporting_kills(client, model, told or log.warning, deadline):
         done = await client._change_routes(api.SET_CONFIG, change)
@@ -160,12 +175,23 @@ async def change_config(client: Base, change: api.ChangeConfig, told: Callable[[
             (told or log.warning)(f"warning: {text}")
         ask = partial(client._call, api.CONFIG_RESTARTS, ByModel(model))
         failure = await wait_for_restarts(ask, deadline, "the settings are stored", told or log.info)
+    if set(change.given.volumes) - set(before.volumes):
+        await report_takeover(client, model, done.takeover, told or log.info, told or log.warning)
     if failure:
         raise ModelFailed(
             f"the settings are stored, but {failure}; correct them with `idunno config {model}`, "
             "because a node that restarts has only the new ones"
         )
     return info
+
+
+def _ends_processes(before: ModelConfig, change: api.ChangeConfig) -> bool:
+    """Only the cluster knows whether a secret has a new value."""
+    try:
+        after = changed(before, change.given, change.unset, has_domain=True)
+    except InvalidArgument:  # the cluster refuses it
+        return False
+    return not change.given.ephemeral and (bool(change.given.secrets) or restarts(before, after))
 
 
 def _check_types(given: ModelConfig) -> None:

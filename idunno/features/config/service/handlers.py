@@ -7,17 +7,18 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.errors import NotFound, NotReady, PermissionDenied
+from idunno.base.errors import Conflict, NotFound, NotReady, PermissionDenied
 from idunno.coordinator.ports import is_forwarded
 from idunno.coordinator.state_machine import fitting, permissions, trust
 from idunno.coordinator.state_machine.ownership import owner_of
-from idunno.coordinator.state_machine.schema.configs import SetConfig
+from idunno.coordinator.state_machine.schema.configs import SetConfig, Takeover
 from idunno.coordinator.state_machine.schema.records import MOVED, NEVER_SERVED, ModelRecord
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.registry_state import reason_of
 from idunno.coordinator.state_machine.state.secrets import name_holder
 from idunno.features.config import api
 from idunno.features.config.service.notices import notices
+from idunno.features.discarded.service.survey import Survey
 from idunno.features.secrets.api import Restarts
 from idunno.features.secrets.service.handlers import SecretService
 from idunno.models.hosted.config import version_needed
@@ -57,11 +58,21 @@ class ConfigService:
         names = checked_variables(dict.fromkeys(change.given.secrets, ""))
         command = msgspec.structs.replace(command, sealed={name: await self._sealed(call, name) for name in names})
         before = machine.configs.of(change.model)
+        if set(change.given.volumes) - set(before.volumes):
+            command = msgspec.structs.replace(command, takeover=await self._takeover(call))
         secrets = list(machine.secrets.of_name(change.model, before))
         await self._node.cluster.propose(command, actor=call.actor, request=change.request, timeout_s=left_s(call))
         machine = await self._node.cluster.read(left_s(call))
         has_new_secret = secrets != list(machine.secrets.of_name(change.model, before))
-        return notices(machine, command, before, call.actor.name, has_new_secret=has_new_secret)
+        done = notices(machine, command, before, call.actor.name, has_new_secret=has_new_secret)
+        return msgspec.structs.replace(done, takeover=command.takeover.name if command.takeover else "")
+
+    async def _takeover(self, call: Call[api.ChangeConfig]) -> Takeover | None:
+        try:
+            self._node.machine.registry.get(call.request.model)
+            return (await Survey.of(self._node, call.request.model)).takeover(call.actor)
+        except (NotFound, Conflict):  # the client has the reason from `discarded.list`
+            return None
 
     async def _sealed(self, call: Call[api.ChangeConfig], name: str) -> bytes:
         """The value in the request, or the caller's own, or that of a transferred version."""

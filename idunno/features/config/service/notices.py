@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
 
 from msgspec.structs import replace
 
@@ -15,27 +14,14 @@ from idunno.coordinator.state_machine.schema.configs import SetConfig
 from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of, has_one_process, ports_of
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.features.config.api import ConfigChanged
+from idunno.features.config.core import restarts
 from idunno.models.hosted.companions import folder_advice, has_companions
-from idunno.models.hosted.config import NO_CONFIG, ModelConfig, entries, without
+from idunno.models.hosted.config import ModelConfig, entries, without
 from idunno.models.hosted.link_advice import unused_links
 from idunno.models.hosted.links import links_in
 from idunno.models.hosted.variables import READ_AT_START
 from idunno.models.hosted.web import WEB
 from idunno.scheduler.state.unconfined import runs_code
-
-_WITHOUT_RESTART: Final = (
-    "workers",
-    "min_workers",
-    "max_workers",
-    "hosts",
-    "public",
-    "keep_logs",
-    "volume_size",
-    "stop_timeout",
-    "sleep_after",
-    "allow_images",
-)
-"""The settings that running processes follow."""
 
 
 def notices(
@@ -69,7 +55,7 @@ def notices(
                 "to check its batching: deploy it again if it writes anything"
             )
         warnings += _unset_paths(serving, before, machine.configs.of(model))
-        if _has_one_replica(machine, serving) and (has_new_secret or _restarts(before, machine.configs.of(model))):
+        if _has_one_replica(machine, serving) and (has_new_secret or restarts(before, machine.configs.of(model))):
             warnings.append(f"an outage of {model} begins: its only replica stops, and loads again on its GPU")
         notes += _replicas(serving, before, machine.configs.of(model))
         if serving.configured.is_stopped:
@@ -159,13 +145,6 @@ def _unset_paths(serving: ModelRecord, before: ModelConfig, config: ModelConfig)
 
 def _has_one_replica(machine: MachineState, serving: ModelRecord) -> bool:
     return serving.needs.gpus > 0 and len(machine.registry.replicas(serving.model)) == 1
-
-
-def _restarts(before: ModelConfig, after: ModelConfig) -> bool:
-    def for_processes(config: ModelConfig) -> ModelConfig:
-        return replace(config, **{field: getattr(NO_CONFIG, field) for field in _WITHOUT_RESTART})
-
-    return for_processes(after) != for_processes(before)
 
 
 def _replicas(serving: ModelRecord, before: ModelConfig, config: ModelConfig) -> Iterator[str]:

@@ -9,6 +9,7 @@ import msgspec
 
 from idunno.base.text import some_of
 from idunno.coordinator.api import Attention
+from idunno.features.discarded.service.databases import Databases
 from idunno.features.health import core
 from idunno.features.health.service.doubts import Doubts
 from idunno.gateway.inference.core.health import FailingVersion
@@ -46,9 +47,10 @@ class OwnReport:
         proofs: Proofs,
         healer: Healer,
         gateway: GatewaySupervisor | None,
+        databases: Databases | None = None,
     ) -> None:
         self.name, self._platform, self._proofs, self._gateway = name, platform, proofs, gateway
-        self._node, self._driver, self._healer = node, node.driver, healer
+        self._node, self._driver, self._healer, self._databases = node, node.driver, healer, databases
         self._doubts = None if gateway is None else Doubts(node, gateway.stats.counts)
         self._failing: list[FailingVersion] = []
         self.address_problems: Callable[[], list[Attention]] = list
@@ -68,6 +70,8 @@ class OwnReport:
                 self._missed_polls += 1
             else:
                 self._failing, self._missed_polls = failing, 0
+        if self._databases is not None:
+            await self._databases.refresh()
         if self._doubts is not None:
             await self._doubts.update(self._failing, asyncio.get_running_loop().time())
 
@@ -83,6 +87,7 @@ class OwnReport:
             *(core.crashing_model(model, name) for model in self._healer.crashing()),
             *(core.outdated_settings(*key, error, name) for key, error in self._healer.outdated()),
             *self._lost_states(),
+            *map(core.unsaved_database, self._databases.models() if self._databases else ()),
             *self._certificate,
             *self.address_problems(),
         ]

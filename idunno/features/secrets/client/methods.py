@@ -32,6 +32,7 @@ class Secrets(Base):
 
         checked_variables({name: value})
         await self._check_upgraded(api.SINCE, "a secret")
+        await _before_restarts(self, name, told or log.warning)
         await self._call(api.SET_SECRET, api.PutSecret(name, value, new_request()))
         await _warn_of_copies(self, name, f"--secret {name}", told or log.warning)
         ask = partial(self._call, api.RESTARTS, api.AskRestarts(name))
@@ -62,6 +63,8 @@ class Secrets(Base):
         """
         await self._check_upgraded(api.SINCE, "a secret")
         await _warn_of_copies(self, name, f"--unset secret.{name}", log.warning)
+        if force:
+            await _before_restarts(self, name, log.warning)
         await self._call(api.REMOVE_SECRET, api.DropSecret(check_name(name), new_request(), force))
 
 
@@ -79,6 +82,14 @@ async def wait_for_restarts(
         await asyncio.sleep(POLL_S)
         restarts = await ask()
     return restarts.failed[0] if restarts.failed else ""
+
+
+async def _before_restarts(client: Base, name: str, warn: Callable[[str], None]) -> None:
+    from idunno.features.discarded.client.endings import before_ending
+
+    for secret in (await client._call(api.SECRETS, Empty())).secrets:
+        for model in secret.models if secret.name == name else ():
+            await before_ending(client, model, warn)
 
 
 async def _warn_of_copies(client: Base, name: str, option: str, told: Callable[[str], None]) -> None:

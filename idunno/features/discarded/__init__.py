@@ -1,0 +1,1 @@
+"""The files that apps have written outside a volume (decision 114)."""

@@ -1,0 +1,56 @@
+"""The RPCs for discarded files. Those of clients are stable: fields may only be added."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from idunno.base.structs import AsDataclass
+from idunno.scheduler.api.calls import ByModel
+from idunno.wire.calls import Empty, Method, Role
+
+
+class DiscardedSet(msgspec.Struct, AsDataclass, frozen=True):
+    """The files of one ended process, which its node has set aside."""
+
+    name: str  # also that of its subfolder
+    version: int
+    node: str
+    ended: str  # ISO 8601, in UTC
+    size: int  # bytes
+    files: list[str] = []  # a few that it has changed, and that no volume has; only if `is_readable`
+    is_readable: bool = True  # False: its version has a GPU or another user's secrets
+    taken_over: list[str] = []  # its paths that the volume has
+    is_kept: bool = True  # its files can be fetched
+    not_kept: str = ""  # why they are lost; "": they are kept, or the volume has them all
+
+
+class DiscardedReport(msgspec.Struct, frozen=True):
+    sets: list[DiscardedSet] = []  # the oldest first
+    running: list[str] = []  # the nodes of the processes that will leave a set
+    short_of_disk: list[str] = []  # some of those
+    unknown: list[str] = []  # the nodes that are down, silent or of an earlier release
+    why_no_takeover: str = ""  # "": a new path of a volume would get the app's files
+
+
+class BySet(msgspec.Struct, frozen=True):
+    model: str
+    name: str
+
+
+class ByNode(msgspec.Struct, frozen=True):
+    node: str = ""  # "": all
+
+
+class NodeApps(msgspec.Struct, frozen=True):
+    """The deployments whose files outside a volume some nodes may have."""
+
+    running: list[str] = []
+    with_sets: list[str] = []
+
+
+DISCARDED: Final = Method("discarded.list", ByModel, DiscardedReport, Role.USER, provisional=True)
+READ_SET: Final = Method("discarded.read", BySet, Empty, Role.USER, provisional=True)
+"""Its stream is the set, in the format of a volume's copy."""
+NODE_APPS: Final = Method("discarded.apps", ByNode, NodeApps, Role.ADMIN, provisional=True)

@@ -1,0 +1,1 @@
+"""Serves the sets of all nodes, and reports databases outside a volume."""

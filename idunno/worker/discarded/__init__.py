@@ -1,0 +1,1 @@
+"""The files of ended processes that this node has set aside (decision 114)."""
