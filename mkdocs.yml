@@ -93,6 +93,7 @@ nav:
           - reference/compose.md
           - reference/fetch.md
           - reference/volumes.md
+          - reference/discarded-files.md
           - reference/links.md
           - reference/model-py.md
           - reference/config.md

@@ -407,7 +407,7 @@ async def _deploy(cluster: Cluster, request: DeployRequest, terminal: _Terminal)
             from idunno.features.discarded.client.endings import before_ending
 
             await before_ending(cluster, name, note)
-    cluster._confirm_loss = None  # nobody waits through a build for a question
+    cluster._confirm_loss = None  # nobody waits through a build for a prompt
     with render.bar(name, in_bytes=True) as bar:
         listener = Listener(
             told=terminal.tell,

@@ -80,7 +80,7 @@ class Deadline:
 class Base:
     _may_build = False  # whether a deploy may use this machine's Podman or Docker; never in a gateway
     _confirm_loss: Callable[[str, Sequence[str]], bool] | None = None
-    """A command's question before an app's files are discarded. It gets the model and the paths of
+    """A command's prompt before an app's files are discarded. It gets the model and the paths of
     a volume to offer, returns whether the user wants that, and raises to refuse."""
     _losses_agreed: frozenset[str] = frozenset()  # the models for which it has been asked
 

@@ -12,7 +12,7 @@ from idunno.wire.calls import Empty, Method, Role
 
 
 class DiscardedSet(msgspec.Struct, AsDataclass, frozen=True):
-    """The files of one ended process, which its node has set aside."""
+    """The files of one ended process, which its node has kept."""
 
     name: str  # also that of its subfolder
     version: int

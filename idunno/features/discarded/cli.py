@@ -1,4 +1,4 @@
-"""The question before a command discards an app's files, and what commands show of sets."""
+"""The prompt before a command discards an app's files, and what commands show of sets."""
 
 from __future__ import annotations
 
@@ -28,25 +28,25 @@ def ending_work(body: Callable[[Cluster], Awaitable[T]], *, yes: bool) -> T:
     """As `work`, for a command that may end an app's process. A terminal is asked first."""
 
     async def asking(cluster: Cluster) -> T:
-        cluster._confirm_loss = _question(yes=yes)
+        cluster._confirm_loss = _prompt_for(yes=yes)
         return await body(cluster)
 
     return work(asking)
 
 
-def _question(*, yes: bool) -> Callable[[str, Sequence[str]], bool]:
+def _prompt_for(*, yes: bool) -> Callable[[str, Sequence[str]], bool]:
     return _confirm_loss if can_ask() and not yes else lambda model, paths: False
 
 
 def _confirm_loss(model: str, paths: Sequence[str]) -> bool:
     """Returns whether the user wants a volume with these paths. Raises Exit."""
-    question = f"Go on without these files of {model}?"
+    prompt = f"Go on without these files of {model}?"
     if not paths:
-        agree(question)
+        agree(prompt)
         return False
     flags = " ".join(f"--volume {shlex.quote(path)}" for path in paths)
     note(f"answer v to keep them: that first sets {flags}, and the volume takes them over")
-    return choose(question, "v") == "v"
+    return choose(prompt, "v") == "v"
 
 
 def before_down(directory: Path, *, yes: bool) -> None:
@@ -61,10 +61,10 @@ def before_down(directory: Path, *, yes: bool) -> None:
         try:
             cluster = await connect(str(directory), CONNECT_S)
         except IdunnoError:
-            note("the apps' files outside a volume are not known, since no node responds: `idunno up` sets them aside")
+            note("the apps' files outside a volume are not known, since no node responds: their nodes keep them")
             return
         async with cluster:
-            cluster._timeout_s, cluster._confirm_loss = settings().timeout_s, _question(yes=yes)
+            cluster._timeout_s, cluster._confirm_loss = settings().timeout_s, _prompt_for(yes=yes)
             await before_nodes_end(cluster, "", note)
 
     if any(any(directory.glob(f"*/{folder}/*/{RECORD}")) for folder in (SANDBOXES, CONTAINERS)):

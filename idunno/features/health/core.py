@@ -61,7 +61,7 @@ def lost_state(model: str, reason: str, node: str) -> Attention:
     title = f"{model} has lost its state for lack of memory"
     why = (
         f"Its only process, on {node}, was ended: {reason[:ERROR_CHARACTERS_MAX].rstrip('.')}. What it held in memory "
-        "is gone, and its files outside a volume are set aside. Raise model_memory in node.toml, add a worker, or let "
+        "is gone, and its files outside a volume are discarded. Raise model_memory in node.toml, add a worker, or let "
         f"idle apps sleep with `idunno config NAME --sleep-after 15m`. `idunno config {model} --volume PATH` keeps its files."
     )
     return Attention("soon", title, why, f"idunno models {model}", model=model, kind="state-lost")

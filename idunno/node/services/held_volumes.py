@@ -34,7 +34,7 @@ NOT_HELD: Final = "no leader has confirmed that this node holds its volume: see 
 class HeldVolumes(VolumeAccess):
     """`directory`: the node's."""
 
-    def __init__(self, node: NodeContext, directory: str, discarded: DiscardedSets | None = None) -> None:
+    def __init__(self, node: NodeContext, directory: str, discarded: DiscardedSets) -> None:
         self._node, self._folder, self._discarded = node, Path(directory, VOLUMES), discarded
         self._holder: Holder | None = None
         self._is_running = False
@@ -106,7 +106,7 @@ class HeldVolumes(VolumeAccess):
             from idunno.worker.volumes.holder import Holder  # it would slow the start of every node
             from idunno.worker.volumes.holding import HolderNode
 
-            holder = HolderNode(node.id, node.cluster, node.files, self._folder, node.now_ms, self._discarded)
+            holder = HolderNode(node.id, node.cluster, node.files, self._folder, node.now_ms, self._discarded.for_volume)
             self._holder = Holder(holder)
 
     def _follow(self, index: Index, effect: Effect) -> None:

@@ -1,4 +1,4 @@
-"""The files of an ended process, which its node has set aside (decision 114).
+"""The files of an ended process, which its node has kept (decision 114).
 
 The folder of such a *set* is laid out like a volume's, once `tidy` has run. No link in it is
 followed. All functions raise OSError.

@@ -1,1 +1,1 @@
-"""The files of ended processes that this node has set aside (decision 114)."""
+"""The files of ended processes that this node has kept (decision 114)."""

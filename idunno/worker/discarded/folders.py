@@ -41,7 +41,7 @@ def prepare(folder: Path, record: SetRecord, parent: Path) -> None:
 
 
 def collect(directory: Path, parent: Path) -> list[SetRecord]:
-    """Set aside what a killed run of the node has left, and return the records of all sets. Call it
+    """Make sets of what a killed run of the node has left, and return the records of all. Call it
     before any process starts."""
     left = chain(*(directory.glob(f"{name}/*/{RECORD}") for name in (SANDBOXES, CONTAINERS)))
     records = []

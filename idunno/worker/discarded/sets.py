@@ -9,8 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import shutil
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -26,6 +25,7 @@ from idunno.coordinator.state_machine.schema.records import ModelRecord, deploye
 from idunno.sandbox.host.limits import DISK_RESERVE, Limits
 from idunno.sandbox.host.sandboxes import Sandbox
 from idunno.sandbox.volumes.layout import DISCARDED, VolumeMount
+from idunno.worker.core.process_spec import ProcessSpec
 from idunno.worker.discarded import folders
 from idunno.worker.discarded.folders import SetFolder
 from idunno.worker.discarded.records import Room, SetRecord, excess, forgotten, guardian_of, has_deployment
@@ -79,7 +79,7 @@ class DiscardedSets:
         self._tasks.begin(self._sweep_for_ever(), "sweep of discarded files")
 
     async def close(self) -> None:
-        """The node's next start inspects what is set aside from now on."""
+        """The node's next start inspects the sets that are made from now on."""
         self._is_closed = True
         await self._tasks.end()
 
@@ -115,7 +115,7 @@ class DiscardedSets:
     async def _follow(self, record: SetRecord, folder: OwnFolder, sandbox: Sandbox, runner: Runner) -> None:
         path = Path(sandbox.folder.path if sandbox.container is None else sandbox.container.folder)
 
-        async def set_aside() -> None:
+        async def make_set() -> None:
             try:
                 await on_disk(partial(sandbox.folder.use, lambda: path.rename(self._parent / record.name)))
             except DiskFailed as error:
@@ -130,7 +130,7 @@ class DiscardedSets:
             log.warning("files of a process not safe from a kill of the node", extra=_about(record, error))
         if runner.alive:  # else it has served nothing, and its folder may be gone
             self.processes[record.name] = AppProcess(record, folder, runner)
-            sandbox.before_removal.append(set_aside)
+            sandbox.before_removal.append(make_set)
 
     async def _inspect(self, record: SetRecord) -> None:
         record, folder = replace(record, ended_ms=self._wall_ms()), self._folder(record.name)
@@ -173,7 +173,7 @@ class DiscardedSets:
         if (record := self.records.get(name)) is None or record.is_gone:
             raise NotFound(f"the set {name[:120]} is no longer kept: run the command again")
 
-    async def for_volume(self, name: str, version: int, paths: Sequence[str], *, in_container: bool) -> str:
+    async def for_volume(self, name: str, version: int, spec: ProcessSpec) -> str:
         """The files that a start of this version takes over, once their process has ended; "" if
         there are none."""
         if (process := self.processes.get(name)) is not None:
@@ -181,11 +181,12 @@ class DiscardedSets:
                 await process.runner.close()
             await process.is_inspected.wait()
         record = self.records.get(name)
-        if record is None or record.is_gone or record.in_container != in_container:
+        if record is None or record.is_gone or record.in_container != bool(spec.image):
             return ""
         starting = self._machine.registry.version(record.model, version)
         may_read = version == record.version or record.guarded_by in ("", starting and deployer_of(starting))
-        return str(self._folder(name).files) if may_read and not set(paths) <= set(record.offered_to) else ""
+        has_new_path = not set(spec.settings.volumes) <= set(record.offered_to)
+        return str(self._folder(name).files) if may_read and has_new_path else ""
 
     async def _note_takeover(self, volume: VolumeMount) -> None:
         folder = SetFolder(Path(volume.discarded).parent)
@@ -206,8 +207,8 @@ class DiscardedSets:
 
     async def lacking_bytes(self) -> int:
         """What the disk has less than the file store and the running apps need."""
-        free = (await on_disk(lambda: shutil.disk_usage(self._directory))).free
-        return max(0, self._limits.store_floor_bytes + 2 * DISK_RESERVE - free)
+        disk = await on_disk(lambda: os.statvfs(self._directory))
+        return max(0, self._limits.store_floor_bytes + 2 * DISK_RESERVE - disk.f_bavail * disk.f_frsize)
 
     async def _sweep_for_ever(self) -> None:
         while True:

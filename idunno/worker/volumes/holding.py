@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -14,7 +14,7 @@ from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.schema.volumes import VolumeCommand, VolumeRecord
 from idunno.sdfs.client.file_client import FileClient
 from idunno.wire.calls import Actor, Role
-from idunno.worker.discarded.sets import DiscardedSets
+from idunno.worker.core.process_spec import ProcessSpec
 from idunno.worker.volumes.folders import Epoch, VolumeFolder
 
 PROPOSE_S: Final = 30.0
@@ -29,7 +29,7 @@ class HolderNode:
     files: FileClient
     folder: Path  # of all its volumes
     now_ms: Callable[[], int]  # state machine time
-    discarded: DiscardedSets | None = None
+    files_to_take: Callable[[str, int, ProcessSpec], Awaitable[str]]  # as DiscardedSets.for_volume
 
 
 def lease_clock_s() -> float:

@@ -67,7 +67,8 @@ class Writer:
     async def start(self, version: int, spec: ProcessSpec, spawn: Spawn) -> Runner:
         """Raises IdunnoError."""
         folder, measured = self._holding.folder, asyncio.Event()
-        discarded = await self._discarded(version, spec)
+        takeover = self._holding.record.takeover
+        discarded = await self._holding.node.files_to_take(takeover, version, spec) if takeover else ""
         async with folder.locked() as lock:
             await self._tasks.end()
             await self._note_end()
@@ -85,13 +86,6 @@ class Writer:
             await runner.close()
             raise
         return runner
-
-    async def _discarded(self, version: int, spec: ProcessSpec) -> str:
-        """As in VolumeMount."""
-        sets, name = self._holding.node.discarded, self._holding.record.takeover
-        if sets is None or not name:
-            return ""
-        return await sets.for_volume(name, version, spec.settings.volumes, in_container=bool(spec.image))
 
     async def mapped_inodes(self) -> list[int]:
         if (runner := self.running) is None:

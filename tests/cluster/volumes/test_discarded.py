@@ -17,7 +17,7 @@ import pathlib, tempfile
 def app(environ, start):
     pathlib.Path("app.log").write_text("served")
     with tempfile.NamedTemporaryFile(suffix=".png", delete=False) as file:
-        file.write(b"picture")
+        file.write(b"result")
     start("200 OK", [])
     return [b"1"]
 """

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final, TypeAlias, get_args
 
+import msgspec
+
 from idunno.base.errors import NotFound
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.records import Record
@@ -178,8 +180,9 @@ class VolumeTable:
         self._deleted = tuple(deleted)  # their ids, oldest first
 
     def capture(self) -> Iterator[Row]:
+        # As dicts: msgspec gives a struct of over 15 fields a longer header than 0.7.0 has written.
         rows: list[Row] = [
-            ("volume", record, 1 + sum(len(one.files) for one in record.copies)) for record in self.records()
+            ("volume", msgspec.to_builtins(record), 1 + sum(len(one.files) for one in record.copies)) for record in self.records()
         ]
         rows += [("deleted-volume", one, 1) for one in self._deleted]
         if self._last_id:

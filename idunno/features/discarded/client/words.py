@@ -28,8 +28,8 @@ def rescue(model: str, report: DiscardedReport) -> Iterator[str]:
     if not report.running:
         return
     yield (
-        f"{some_of(report.running)} sets them aside for up to {DISCARDED_DAYS} days, and {get_command(model)} fetches "
-        f"them then; if they are only temporary, `idunno config {model} --ephemeral` ends these warnings"
+        f"{some_of(report.running)} then keeps them for up to {DISCARDED_DAYS} days, and {get_command(model)} fetches "
+        f"them; if they are only temporary, `idunno config {model} --ephemeral` ends these warnings"
     )
     if report.short_of_disk:
         yield (
@@ -42,5 +42,5 @@ def set_lines(model: str, report: DiscardedReport) -> Iterator[str]:
     """The warnings on the files that ended processes have left, and no volume has."""
     if kept := [one for one in report.sets if one.is_kept]:
         earlier = f", and of {len(kept) - 1} earlier process{'es' * (len(kept) > 2)}" if kept[1:] else ""
-        yield f"files outside a volume are set aside, and {get_command(model)} fetches them: {which(kept[-1])}{earlier}"
+        yield f"{get_command(model)} fetches files that no volume has: {which(kept[-1])}{earlier}"
     yield from (lost(one) for one in report.sets if one.not_kept)

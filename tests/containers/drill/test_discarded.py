@@ -60,7 +60,7 @@ def test_a_layer_outlasts_a_kill_and_is_taken_over_with_its_deletions_without_ro
         url = machine.idunno("deploy", "m", f"image:{FILES}/image.tar", "--port", 8080)["urls"][0].rstrip("/")
         add("first")
         machine.kill(next(one for one in machine.processes() if f"--dir {CLUSTER}/n1" in one.command))
-        until(lambda: not any("idunno" in one.command for one in machine.processes()), "the end of its children")
+        until(lambda: not any(f"{CLUSTER}/n1" in one.command for one in machine.processes()), "the end of its children")
         machine.idunno("up")
         assert files("--discarded") == {"rows.db": ["image", "first"], "reset/new": ["first"]}
 
