@@ -106,7 +106,9 @@ class HeldVolumes(VolumeAccess):
             from idunno.worker.volumes.holder import Holder  # it would slow the start of every node
             from idunno.worker.volumes.holding import HolderNode
 
-            holder = HolderNode(node.id, node.cluster, node.files, self._folder, node.now_ms, self._discarded.for_volume)
+            holder = HolderNode(
+                node.id, node.cluster, node.files, self._folder, node.now_ms, self._discarded.for_volume
+            )
             self._holder = Holder(holder)
 
     def _follow(self, index: Index, effect: Effect) -> None:

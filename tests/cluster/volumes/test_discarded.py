@@ -8,8 +8,8 @@ import pytest
 import idunno
 from idunno.base.errors import NotFound, PermissionDenied
 from tests.cluster.harness import until
-from tests.cluster.users import log_in
 from tests.cluster.terminal import Terminals
+from tests.cluster.users import log_in
 from tests.cluster.volumes.forgetful import PATHS, Forgetful, serving_cluster
 
 SCRATCH = """

@@ -182,7 +182,8 @@ class VolumeTable:
     def capture(self) -> Iterator[Row]:
         # As dicts: msgspec gives a struct of over 15 fields a longer header than 0.7.0 has written.
         rows: list[Row] = [
-            ("volume", msgspec.to_builtins(record), 1 + sum(len(one.files) for one in record.copies)) for record in self.records()
+            ("volume", msgspec.to_builtins(record), 1 + sum(len(one.files) for one in record.copies))
+            for record in self.records()
         ]
         rows += [("deleted-volume", one, 1) for one in self._deleted]
         if self._last_id:

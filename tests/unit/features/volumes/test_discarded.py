@@ -25,7 +25,7 @@ from idunno.worker.discarded.records import (
     guardian_of,
     has_deployment,
 )
-from tests.support.state_machine import ALICE, BOB, N1, N2, SYSTEM, World, machine_from, snapshot_of
+from tests.support.state_machine import ADMIN, ALICE, BOB, N1, N2, World, machine_from, snapshot_of
 from tests.unit.features.config.support import change, refused, serving, team
 from tests.unit.features.secrets.versions import ROOT, deploy
 from tests.unit.features.volumes.support import begin_move, by_holder, copy, volume
@@ -67,7 +67,12 @@ def test_old_sets_go_and_their_records_later():
 
 @pytest.mark.parametrize(
     ("file", "path", "is_kept"),
-    [("/app/data/a.db", "data", True), ("/app/a.db", "/app/a.db", True), ("~/.x/a", "~/.x", True), ("data2/a", "data", False)],
+    [
+        ("/app/data/a.db", "data", True),
+        ("/app/a.db", "/app/a.db", True),
+        ("~/.x/a", "~/.x", True),
+        ("data2/a", "data", False),
+    ],
 )
 def test_a_path_has_the_files_below_it(file, path, is_kept):
     assert outside([file], [path]) == ([] if is_kept else [file])
@@ -124,7 +129,7 @@ def test_the_running_process_is_taken_over_and_else_the_newest_set(team_world):
 
 def test_version_10_takes_nothing_over():
     world = team(World())
-    world.do(c.Upgrade(10), SYSTEM)
+    world.do(c.RaiseVersion(10), ADMIN)
     deploy(world, NO_ACCESS, replication=SINGLE)
     assert world.machine.registry.first_version("m") == 0
     assert has_deployment(world.machine, record := of_serving(world))

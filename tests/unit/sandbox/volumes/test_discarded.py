@@ -61,7 +61,10 @@ def test_a_database_gets_its_own_journal_and_never_that_of_its_version(tmp_path,
     fill = Fill(tmp_path, version, {"a.db": "app", "a.db-journal": "app", **deletion}, is_whole=is_whole)
     fill.prepare("a.db")
     fill.prepare("a.db")
-    assert {name: text for name, text in read(fill.top).items() if "a.db" in name} == {"a.db": "app", "a.db-journal": "app"}
+    assert {name: text for name, text in read(fill.top).items() if "a.db" in name} == {
+        "a.db": "app",
+        "a.db-journal": "app",
+    }
 
 
 @pytest.mark.parametrize("is_whole", [True, False])
@@ -97,7 +100,9 @@ def test_a_set_keeps_only_the_files_of_its_process(tmp_path):
 
 
 def test_changes_leave_out_temporary_files_and_what_a_volume_has(tmp_path):
-    write(tmp_path, {"app.log": "x", "tmp/a.png": "x", "b.db-wal": "", "c.db-wal": "rows", "taken/a": "x", "taken2": "x"})
+    write(
+        tmp_path, {"app.log": "x", "tmp/a.png": "x", "b.db-wal": "", "c.db-wal": "rows", "taken/a": "x", "taken2": "x"}
+    )
     with contextlib.closing(sqlite3.connect(tmp_path / "store")) as database:
         database.execute("create table rows (a)")
     size, changes = discarded.changes_in(tmp_path, 0, ["taken"])
