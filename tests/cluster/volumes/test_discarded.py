@@ -70,9 +70,10 @@ def test_rows_return_to_the_app_after_restarts_that_nobody_has_noticed(app, clus
     for _ in range(11):
         app.said("restart", app.name)
         app.add(1)
-    assert len(sets := app.rescued()) == 10
-    assert len(lost := [one for one in cluster.json("models", app.name)["discarded"] if one["not_kept"]]) == 1
-    assert lost[0]["not_kept"] in app.said("volume", "get", app.name, str(app.folder / "all"), "--discarded")
+    sets = app.rescued()
+    assert len(sets) == 10
+    (lost,) = [one for one in cluster.json("models", app.name)["discarded"] if one["not_kept"]]
+    assert lost["not_kept"] in app.said("volume", "get", app.name, str(app.folder / "all"), "--discarded")
 
     assert "--discarded" in app.said("config", app.name, *(f"--volume={path}" for path in PATHS))
     shutil.copytree(sets[0], back := app.folder / "back")

@@ -132,7 +132,8 @@ def test_version_10_takes_nothing_over():
     world.do(c.RaiseVersion(10), ADMIN)
     deploy(world, NO_ACCESS, replication=SINGLE)
     assert world.machine.registry.first_version("m") == 0
-    assert has_deployment(world.machine, record := of_serving(world))
+    record = of_serving(world)
+    assert has_deployment(world.machine, record)
     assert refused(world, replace(change(volumes=("a",)), takeover=Takeover(N1, "set"))) is Incompatible
     with pytest.raises(Conflict):
         Survey(world.machine, "m", {N1: Inventory([record])}).takeover(ALICE)

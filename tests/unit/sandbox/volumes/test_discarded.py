@@ -1,4 +1,4 @@
-"""Which files of an ended process count, and how a volume's first fill lays them over the version's."""
+"""Which files of an ended process count, and how a first fill lays them over the version's."""
 
 import contextlib
 import os
