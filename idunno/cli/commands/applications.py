@@ -234,6 +234,7 @@ def apply(file: str, prune: bool, yes: bool, dry_run: bool, keep_owner: bool) ->
             file, prune=prune, dry_run=dry_run, keep_owner=keep_owner, agreed=agreed, told=told
         ),
         yes=yes,
+        offers_volume=False,
     )
     done = f"{render.counted(len(changes), 'change')} {'to make' if dry_run else 'made'}"
     document = {"changes": changes, "applied": not dry_run} | ({"unchanged": unchanged} if unchanged else {})

@@ -231,7 +231,7 @@ def leave(name: str | None, *, yes: bool) -> None:
         from idunno.features.discarded.client.endings import before_nodes_end
 
         going = name if name is not None else (await cluster.status()).node
-        await before_nodes_end(cluster, going, note, is_leaving=True)  # it may add a volume, which moves too
+        await before_nodes_end(cluster, note, leaving=going)  # it may add a volume, which moves too
         await _confirm_moves(cluster, going, yes=yes)
         leaving = asyncio.create_task(cluster.leave(going))
         await asyncio.wait([leaving], timeout=REFUSED_S)

@@ -268,7 +268,7 @@ class Operations(Base):
         from idunno.features.discarded.client.endings import before_nodes_end
         from idunno.features.stops.client import reporting_kills
 
-        await before_nodes_end(self, node, log.warning, is_leaving=True)
+        await before_nodes_end(self, log.warning, leaving=node)
         async with reporting_kills(self, "", log.warning):
             return await self._call(NODE_LEAVE, LeaveNode(node, new_request()), self._deadline(LEAVE_S))
 

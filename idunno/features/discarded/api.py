@@ -7,8 +7,10 @@ from typing import Final
 import msgspec
 
 from idunno.base.structs import AsDataclass
-from idunno.scheduler.api.calls import ByModel
 from idunno.wire.calls import Empty, Method, Role
+
+FILES_MAX: Final = 16
+"""Of the names in one message."""
 
 
 class DiscardedSet(msgspec.Struct, AsDataclass, frozen=True):
@@ -26,12 +28,19 @@ class DiscardedSet(msgspec.Struct, AsDataclass, frozen=True):
     not_kept: str = ""  # why they are lost; "": they are kept, or the volume has them all
 
 
+class AskSets(msgspec.Struct, frozen=True):
+    model: str
+    with_own_paths: bool = False  # that takes a moment
+
+
 class DiscardedReport(msgspec.Struct, frozen=True):
     sets: list[DiscardedSet] = []  # the oldest first
     running: list[str] = []  # the nodes of the processes that will leave a set
-    short_of_disk: list[str] = []  # some of those
+    ending: list[str] = []  # the nodes of those that are about to
+    short_of_disk: list[str] = []  # of the running ones
     unknown: list[str] = []  # the nodes that are down, silent or of an earlier release
     why_no_takeover: str = ""  # "": a new path of a volume would get the app's files
+    own_paths: list[str] = []  # those for which its volume has files already, also if they are unset
 
 
 class BySet(msgspec.Struct, frozen=True):
@@ -48,9 +57,10 @@ class NodeApps(msgspec.Struct, frozen=True):
 
     running: list[str] = []
     with_sets: list[str] = []
+    unknown: list[str] = []  # the nodes that are silent, or of an earlier release
 
 
-DISCARDED: Final = Method("discarded.list", ByModel, DiscardedReport, Role.USER, provisional=True)
+DISCARDED: Final = Method("discarded.list", AskSets, DiscardedReport, Role.USER, provisional=True)
 READ_SET: Final = Method("discarded.read", BySet, Empty, Role.USER, provisional=True)
 """Its stream is the set, in the format of a volume's copy."""
 NODE_APPS: Final = Method("discarded.apps", ByNode, NodeApps, Role.ADMIN, provisional=True)

@@ -24,11 +24,13 @@ T = TypeVar("T")
 yes_option = click.option("--yes", is_flag=True, help="Do not ask before discarding files outside a volume.")
 
 
-def ending_work(body: Callable[[Cluster], Awaitable[T]], *, yes: bool) -> T:
-    """As `work`, for a command that may end an app's process. A terminal is asked first."""
+def ending_work(body: Callable[[Cluster], Awaitable[T]], *, yes: bool, offers_volume: bool = True) -> T:
+    """As `work`, for a command that may end an app's process. A terminal is asked first. One that
+    would undo a new path of the volume must not offer that."""
 
     async def asking(cluster: Cluster) -> T:
-        cluster._confirm_loss = _prompt_for(yes=yes)
+        prompt = _prompt_for(yes=yes)
+        cluster._confirm_loss = prompt if offers_volume else lambda model, paths: prompt(model, ())
         return await body(cluster)
 
     return work(asking)
@@ -65,7 +67,7 @@ def before_down(directory: Path, *, yes: bool) -> None:
             return
         async with cluster:
             cluster._timeout_s, cluster._confirm_loss = settings().timeout_s, _prompt_for(yes=yes)
-            await before_nodes_end(cluster, "", note)
+            await before_nodes_end(cluster, note)
 
     if any(any(directory.glob(f"*/{folder}/*/{RECORD}")) for folder in (SANDBOXES, CONTAINERS)):
         asyncio.run(body())

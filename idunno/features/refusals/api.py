@@ -33,6 +33,7 @@ class SandboxReport(msgspec.Struct, frozen=True):
     closed_links: list[str] = []  # why its links, or those to it, lead nowhere
     has_unused_links: bool = False  # its serving version has no container
     has_causes: bool = False  # False: a node of an earlier release may have told them only in its error
+    may_have_files: bool = False  # it is a web app, or has a volume, and is not ephemeral
 
 
 SANDBOX_REPORT: Final = Method("model.sandbox-report", AskReport, SandboxReport, Role.READER)

@@ -49,9 +49,11 @@ def _refusals(found: SandboxReport, version: int) -> list[Finding]:
     return [*map(Finding.plain, found.closed_links), *refusal_findings(report.refusals, report.findings)]
 
 
-async def changed_files(client: Base, model: str) -> list[VersionReport]:
-    """The versions whose running processes have files outside a volume."""
-    return [report for report in (await _report(client, model, is_exact=True)).versions if report.changed]
+async def changed_files(client: Base, model: str) -> tuple[list[VersionReport], list[str]]:
+    """The versions whose running processes have files outside a volume, and the workers of an app
+    that have not responded."""
+    found = await _report(client, model, is_exact=True)
+    return [report for report in found.versions if report.changed], found.silent if found.may_have_files else []
 
 
 async def sandbox_warnings(client: Base, model: str, version: int) -> list[Finding]:

@@ -18,6 +18,7 @@ from idunno.coordinator.state_machine.permissions import owns
 from idunno.features.refusals.api import SANDBOX_REPORT, AskReport, SandboxReport, VersionReport
 from idunno.features.refusals.core import History, merged, with_connections, with_volume
 from idunno.models.findings import Finding
+from idunno.models.hosted.web import WEB
 from idunno.node.system.context import NodeContext
 from idunno.wire.calls import Call, Method, Role, left_s
 from idunno.worker.hosting.loads import ModelLoader
@@ -75,7 +76,8 @@ class RefusalService:
         closed += [why_closed(machine, caller.model, model) for caller in machine.configs.calling(model)]
         is_unused = bool(config.links) and not serving.needs.container
         has_causes = not errors and all(one.has_causes for one in sent.values())
-        return SandboxReport(reports, sorted(silent), list(filter(None, closed)), is_unused, has_causes)
+        may_have_files = (serving.runtime == WEB or bool(config.volumes)) and not config.ephemeral
+        return SandboxReport(reports, sorted(silent), list(filter(None, closed)), is_unused, has_causes, may_have_files)
 
 
 def _report_of(folder: OwnFolder, found: Findings) -> VersionReport:

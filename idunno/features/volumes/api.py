@@ -83,6 +83,7 @@ class Restore(msgspec.Struct, frozen=True):
 
 class Layout(msgspec.Struct, frozen=True):
     places: list[str]  # of the volume's paths, as in the folder of `volume get`
+    filled: list[str] = []  # the paths that have had their first fill, also if they are unset now
 
 
 class Put(msgspec.Struct, frozen=True):

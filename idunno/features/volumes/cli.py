@@ -72,7 +72,7 @@ def put(name: str, folder: Path, yes: bool) -> None:
     """Replace all files of the volume of NAME with FOLDER, as `volume get` writes it. The app
     restarts, and its present files are kept as a copy."""
     confirm = partial(_confirm, f"replace all files of {name} with those in {folder}", yes=yes)
-    ending_work(lambda cluster: cluster.put_volume(name, folder, confirm=confirm), yes=yes)
+    ending_work(lambda cluster: cluster.put_volume(name, folder, confirm=confirm), yes=yes, offers_volume=False)
     info = work(lambda cluster: cluster.volume(name))
     result(info, f"the volume of {name} has the files of {folder}")
     _show_undo(info)
@@ -120,7 +120,9 @@ def restore(name: str, copy: int | None, rollback: bool, yes: bool) -> None:
         if can_ask() and not yes:
             agree(f"Restore the volume of {name}?")
         note("this waits up to 35 s, until a removed node can no longer run the app")
-    restored = ending_work(lambda cluster: cluster.restore_volume(name, copy=planned.number, **options), yes=yes)
+    restored = ending_work(
+        lambda cluster: cluster.restore_volume(name, copy=planned.number, **options), yes=yes, offers_volume=False
+    )
     result(restored, f"the volume of {name} is restored from {in_words(restored)}")
     if is_held:
         _show_undo(work(lambda cluster: cluster.volume(name)), rollback=rollback)
@@ -144,7 +146,7 @@ def delete(name: str, copy: int | None, yes: bool) -> None:
             raise usage(f"this permanently deletes the files of {name}: confirm it with --yes")
         note(f"`idunno volume get {name} FOLDER` saves its files")
         agree(f"Permanently delete the volume of {name}, with its copies?")
-    ending_work(lambda cluster: cluster.delete_volume(name), yes=yes)
+    ending_work(lambda cluster: cluster.delete_volume(name), yes=yes, offers_volume=False)
     result(info, f"the volume of {name} is deleted" + ("; the app restarts with a new one" if info.paths else ""))
 
 

@@ -121,7 +121,7 @@ class HeldVolumes(VolumeAccess):
         return Empty()
 
     async def _layout(self, call: Call[ByModel]) -> Layout:
-        return Layout(await self._get(call.request.model).places())
+        return Layout(*await self._get(call.request.model).places())
 
     async def _path_base(self, call: Call[ByModel]) -> PathBase:
         volume = self._find(call.request.model)

@@ -91,6 +91,9 @@ class Jobs:
     def places(self, paths: list[str]) -> list[str]:
         return places.stored_at(self._files, paths)
 
+    def filled(self) -> list[str]:
+        return places.Places(self._files, warn=lambda text: None).filled()
+
     def taken_from(self, name: str) -> list[str]:
         return places.Places(self._files, warn=lambda text: None).taken_from(name)
 

@@ -16,7 +16,7 @@ import os
 import signal
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
@@ -209,13 +209,11 @@ class Sandbox:
             os.close(self._lock)
         await asyncio.wait([self._monitor])
         self.transport.close()
-        try:
-            for inspect in self.before_removal:
-                await inspect()
-        finally:
-            await self.folder.remove()
+        async with AsyncExitStack() as steps:  # last in, first out; a failure skips no other step
             if self.container is not None:
-                await self.container.remove()
+                steps.push_async_callback(self.container.remove)
+            for step in (self.folder.remove, *reversed(self.before_removal)):
+                steps.push_async_callback(step)
 
     async def _enforce(self, limits: Limits) -> None:
         try:

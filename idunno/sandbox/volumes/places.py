@@ -105,6 +105,10 @@ class Places:
                 return str(place / path.relative_to(one))
         return ""
 
+    def filled(self) -> list[str]:
+        """The paths that have had their first fill, in all spellings."""
+        return list(self._known)
+
     def taken_from(self, discarded: str) -> list[str]:
         """The paths in this set whose files the volume has."""
         sources = (str(value).partition("/") for key, value in self._originals.items() if key.endswith(_TAKEN))

@@ -18,7 +18,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from idunno.base.errors import DiskFailed, IdunnoError, NotFound
+from idunno.base.errors import DiskFailed, IdunnoError, NotFound, NotReady
 from idunno.base.tasks import Tasks, is_set_within
 from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of
@@ -40,6 +40,10 @@ READ_S: Final = 30.0
 PROCESS_QUOTAS: Final = 4
 """A node's sets may take so many times what one process may write."""
 INSPECTIONS_AT_ONCE: Final = 2
+INSPECTIONS_MAX: Final = 120
+"""The attempts for one set, over an hour."""
+TAKEOVER_S: Final = 120.0
+"""How long a start waits for the inspection of the set that it takes over."""
 
 
 @dataclass(slots=True)
@@ -131,20 +135,26 @@ class DiscardedSets:
         if runner.alive:  # else it has served nothing, and its folder may be gone
             self.processes[record.name] = AppProcess(record, folder, runner)
             sandbox.before_removal.append(make_set)
+            folder.leaves_set = True
 
     async def _inspect(self, record: SetRecord) -> None:
-        record, folder = replace(record, ended_ms=self._wall_ms()), self._folder(record.name)
-        async with self._inspecting:
-            try:
-                record = await folder.inspected(record)
-            except DiskFailed as error:  # it may have data, and is as large as any
-                log.warning("discarded files not inspected", extra=_about(record, error))
-                record = replace(record, files=["files that could not be listed"], size=self._limits.disk_bytes)
+        record = await self._inspected(replace(record, ended_ms=self._wall_ms()))
         if record.files:
             await self._store(record)
             self.records[record.name] = record
             await self._keep_bounds()  # before anybody is told that it is kept
         self._finish(self.records.get(record.name, record))
+
+    async def _inspected(self, record: SetRecord) -> SetRecord:
+        """A helper may fail to start while memory is short. What stays unreadable is given up."""
+        for attempts_left in reversed(range(INSPECTIONS_MAX)):
+            try:
+                async with self._inspecting:
+                    return await self._folder(record.name).inspected(record)
+            except DiskFailed as error:
+                log.warning("discarded files not inspected", extra=_about(record, error))
+            await asyncio.sleep(SWEEP_S if attempts_left else 0)
+        return replace(record, files=["unknown files"], is_gone=True, not_kept="its node could not read it")
 
     def _finish(self, record: SetRecord) -> None:
         self.records[record.name] = record
@@ -175,11 +185,12 @@ class DiscardedSets:
 
     async def for_volume(self, name: str, version: int, spec: ProcessSpec) -> str:
         """The files that a start of this version takes over, once their process has ended; "" if
-        there are none."""
+        there are none. Raises NotReady."""
         if (process := self.processes.get(name)) is not None:
             if process.runner is not None:  # it still runs if a deploy has overtaken its restart
                 await process.runner.close()
-            await process.is_inspected.wait()
+            if not await is_set_within(process.is_inspected, TAKEOVER_S):
+                raise NotReady("the files that its volume takes over are not inspected yet: see the node's log")
         record = self.records.get(name)
         if record is None or record.is_gone or record.in_container != bool(spec.image):
             return ""

@@ -66,6 +66,7 @@ class OwnFolder:
         self._container, self._original = container, original
         self.model, self.version, self._path, self._mask = model, version, path, mask
         self.loaded_ns: int | None = None  # None: changes do not count
+        self.leaves_set = False  # its node keeps its files when it ends
         self._one_scan = asyncio.Lock()  # the node has few threads
 
     async def count_changes_from_now(self) -> None:
@@ -186,7 +187,9 @@ class OwnFolders:
             self._folders.remove(folder)
             if found.changed and not self.is_ephemeral(folder.model):
                 files, remedy = listed(found.changed), how_to_keep(folder.model, found.to_keep)
-                write_log([f"warning: this process has ended, and its changes to {files} are discarded: {remedy}"])
+                loss = f"warning: this process has ended, and its changes to {files} are discarded: {remedy}"
+                rescue = f"; `idunno volume get {folder.model} FOLDER --discarded` fetches them" * folder.leaves_set
+                write_log([loss + rescue])
             if found.refusals or found.causes or found.changed:
                 self.on_discard(folder, found)
 

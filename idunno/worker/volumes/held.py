@@ -124,10 +124,12 @@ class HeldVolume:
                 self.writer.quota.size = await helper.call("measure")
         return self.writer.quota.size
 
-    async def places(self) -> list[str]:
-        """Where its paths are, as in the folder of `volume get`. Raises DiskFailed."""
+    async def places(self) -> tuple[list[str], list[str]]:
+        """Where its paths are, as in the folder of `volume get`, and all paths that it has ever
+        filled. Raises DiskFailed."""
         async with helper_for(self.holding.folder.path) as helper:
-            return list(await helper.call("places", self.holding.machine.configs.of(self.holding.model).volumes))
+            paths = self.holding.machine.configs.of(self.holding.model).volumes
+            return await helper.call("places", paths), await helper.call("filled")
 
     async def close(self) -> None:
         await self._tasks.end()

@@ -105,7 +105,7 @@ class Forgetful:
         """What a command that succeeds has printed."""
         done = self.cluster.run(*words, timeout_s=600)
         assert done.returncode == 0, done.stderr
-        return done.stdout + done.stderr
+        return done.stderr + done.stdout
 
     def call(self, path=""):
         address = next(

@@ -104,6 +104,7 @@ def test_a_volume_keeps_its_own_rows_and_the_command_names_what_it_lacks(app):
     app.said("config", app.name, "--unset", "volume")
     later = app.add()
     said = app.said("config", app.name, "--volume", "wal.db")
+    assert "wal.db" in said.splitlines()[0]
     assert set(app.call("notes")["wal"]) == notes
     assert any("wal.db" in line and "--discarded" in line for line in said.splitlines())
     app.assert_rescued(later)

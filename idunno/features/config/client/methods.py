@@ -161,7 +161,8 @@ async def change_config(client: Base, change: api.ChangeConfig, told: Callable[[
     await client._check_upgraded(*version_needed(change.given, change.unset))
     before = await config_of(client, model)
     if _ends_processes(before, change):
-        wanted = await paths_to_add(client, model, told or log.warning, change.given.volumes)
+        new_paths = [path for path in change.given.volumes if path not in before.volumes]
+        wanted = await paths_to_add(client, model, told or log.warning, new_paths)
         given = msgspec.structs.replace(change.given, volumes=(*change.given.volumes, *wanted))
         change = msgspec.structs.replace(change, given=given)
     deadline = client._deadline(DEPLOY_S)

@@ -9,23 +9,24 @@ from pathlib import Path
 from idunno.base.errors import IdunnoError, NotFound, PermissionDenied, Unavailable, from_code
 from idunno.base.text import escaped, some_of
 from idunno.client.connection.base import TRANSFER_S, Base, log
-from idunno.features.discarded.api import DISCARDED, READ_SET, BySet, DiscardedReport, DiscardedSet
+from idunno.features.discarded.api import DISCARDED, READ_SET, AskSets, BySet, DiscardedReport, DiscardedSet
 from idunno.features.discarded.client.words import lost
 from idunno.features.volumes.client.download import check_empty
 from idunno.formats.volume_copies import extract
 from idunno.models.hosted.volumes import DISCARDED_DAYS
-from idunno.scheduler.api.calls import ByModel
 
 
 def warn_of_unknown(report: DiscardedReport) -> None:
     if report.unknown:
         log.warning("warning: the discarded files on %s are not known: see `idunno members`", some_of(report.unknown))
+    if report.ending:
+        log.warning("warning: a process on %s is still ending, so its set comes later", some_of(report.ending))
 
 
 async def download_sets(client: Base, model: str, folder: Path) -> list[DiscardedSet]:
     """As `Cluster.get_discarded`."""
     await asyncio.to_thread(check_empty, folder)
-    report = await client._call(DISCARDED, ByModel(model))
+    report = await client._call(DISCARDED, AskSets(model))
     warn_of_unknown(report)
     for one in report.sets:
         if one.not_kept:
@@ -52,8 +53,8 @@ async def download_sets(client: Base, model: str, folder: Path) -> list[Discarde
 def _why_none(model: str, report: DiscardedReport) -> IdunnoError:
     if any(one.is_kept for one in report.sets):
         return PermissionDenied(f"you may not read the discarded files of {model}: ask an admin")
-    if report.unknown:
-        return Unavailable(f"no node that responds has discarded files of {model}: see `idunno members`")
+    if report.unknown or report.ending:
+        return Unavailable(f"no discarded files of {model} can be fetched now: try again later")
     hint = f"; those of a running process come when it ends, as at `idunno stop {model}`" if report.running else ""
     return NotFound(f"{model} has no discarded files from the last {DISCARDED_DAYS} days{hint}")
 

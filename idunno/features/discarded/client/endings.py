@@ -14,11 +14,10 @@ from idunno.features.discarded.client import words
 from idunno.features.discarded.core import outside
 from idunno.features.refusals.client import changed_files, loss_of
 from idunno.models.findings import Finding
-from idunno.models.hosted.changed_files import listed, volumes_for
+from idunno.models.hosted.changed_files import is_within, listed, volumes_for
 from idunno.models.hosted.config import ModelConfig
-from idunno.scheduler.api.calls import ByModel
 
-REPORT_S: Final = 8.0
+REPORT_S: Final = 10.0
 Warn = Callable[[str], None]
 Found = Callable[[Finding], None]
 
@@ -27,21 +26,19 @@ def _ignore(loss: Finding) -> None:
     """Only a deploy has a use for it, in the command that it prints."""
 
 
-async def report_of(client: Base, model: str) -> api.DiscardedReport:
+async def report_of(client: Base, model: str, *, with_own_paths: bool = False) -> api.DiscardedReport:
     """For a notice, which must not fail its command."""
     try:
-        return await client.session.call(api.DISCARDED, ByModel(model), timeout_s=REPORT_S)
+        return await client.session.call(api.DISCARDED, api.AskSets(model, with_own_paths), timeout_s=REPORT_S)
     except IdunnoError as error:  # a node of an earlier release has no such report
         log.debug("the discarded files of %s are not known: %s", model, error)
         return api.DiscardedReport(why_no_takeover="the node that you have called cannot tell where they are")
 
 
-async def before_ending(
-    client: Base, model: str, warn: Warn, *, found: Found = _ignore, keeps_sets: bool = True
-) -> None:
+async def before_ending(client: Base, model: str, warn: Warn, *, found: Found = _ignore, leaving: str = "") -> None:
     """Call it before a change that ends the model's processes. The user may add a volume first, or
-    refuse, which raises. `found` also gets each loss. Without `keeps_sets`, their node leaves."""
-    if paths := await paths_to_add(client, model, warn, found=found, keeps_sets=keeps_sets):
+    refuse, which raises. `found` also gets each loss. `leaving`: their node, if that leaves."""
+    if paths := await paths_to_add(client, model, warn, found=found, leaving=leaving):
         from idunno.features.config.api import ChangeConfig
         from idunno.features.config.client.methods import change_config
 
@@ -49,33 +46,41 @@ async def before_ending(
 
 
 async def paths_to_add(
-    client: Base,
-    model: str,
-    warn: Warn,
-    new_paths: Sequence[str] = (),
-    *,
-    found: Found = _ignore,
-    keeps_sets: bool = True,
+    client: Base, model: str, warn: Warn, new_paths: Sequence[str] = (), *, found: Found = _ignore, leaving: str = ""
 ) -> tuple[str, ...]:
     """As `before_ending`, but returns the paths of the volume that the user wants. `new_paths`:
     those that the change itself adds."""
-    if model in client._losses_agreed or not (changes := await changed_files(client, model)):
+    if model in client._losses_agreed:
         return ()
-    report = await report_of(client, model)
-    can_take_over = report.running and not report.why_no_takeover
-    taken = new_paths if can_take_over else ()
-    losses = [(one, files) for one in changes if (files := outside(one.changed, taken))]
-    if not losses:
+    changes, silent = await changed_files(client, model)
+    if not (changes or silent or new_paths):
         return ()
-    for one, files in losses:
-        found(loss := loss_of(model, one.version, files, outside(one.to_keep, taken)))
+    report = await report_of(client, model, with_own_paths=True)
+    taken = _taken_over(new_paths, report)
+    losses = [
+        loss_of(model, one.version, files, [path for path in one.to_keep if not is_within(path, taken)])
+        for one in changes
+        if (files := outside(one.changed, one.to_keep, taken))
+    ]
+    is_set_left_out = new_paths and report.why_no_takeover and any(one.is_kept for one in report.sets)
+    if not (losses or silent or is_set_left_out):
+        return ()
+    for loss in losses:
+        found(loss)
         warn(f"warning: {loss}")
-    if report.why_no_takeover and (new_paths or report.running):
-        warn(f"a new volume does not take over these files, because {report.why_no_takeover}")
-    for line in words.rescue(model, report) if keeps_sets else ():
+    if silent:
+        warn(f"warning: {model} may have files outside a volume on {some_of(silent)}, which does not respond")
+    wanted = volumes_for([path for loss in losses for path in loss.remedy.volumes])
+    for line in (*words.obstacles(report, new_paths, wanted), *words.rescue(model, report, leaving)):
         warn(line)
-    offered = volumes_for([path for one, _ in losses for path in outside(one.to_keep, taken)]) if can_take_over else ()
+    offered = _taken_over(wanted, report)
     return offered if _ask(client, model, offered) else ()
+
+
+def _taken_over(paths: Sequence[str], report: api.DiscardedReport) -> tuple[str, ...]:
+    """Those that would get the files of the running process."""
+    can_take_over = report.running and not report.why_no_takeover
+    return tuple(path for path in paths if can_take_over and not is_within(path, report.own_paths))
 
 
 def _ask(client: Base, model: str, offered: Sequence[str]) -> bool:
@@ -86,24 +91,32 @@ def _ask(client: Base, model: str, offered: Sequence[str]) -> bool:
     return client._confirm_loss(model, offered)
 
 
-async def before_nodes_end(client: Base, node: str, warn: Warn, *, is_leaving: bool = False) -> None:
-    """As `before_ending`, for the apps of a node, or with "" of all."""
+async def before_nodes_end(client: Base, warn: Warn, *, leaving: str = "") -> None:
+    """As `before_ending`, for the apps of the node that is `leaving`, or else of all."""
     try:
-        apps = await client.session.call(api.NODE_APPS, api.ByNode(node), timeout_s=REPORT_S)
+        apps = await client.session.call(api.NODE_APPS, api.ByNode(leaving), timeout_s=REPORT_S)
     except IdunnoError as error:  # the command reports what matters of that
         log.debug("the apps with files outside a volume are not known: %s", error)
         return
-    with_sets = [model for model in apps.with_sets if is_leaving and model not in client._losses_agreed]
+    if apps.unknown:
+        warn(f"warning: whether apps have files outside a volume on {some_of(apps.unknown)} is not known")
+    with_sets = [model for model in apps.with_sets if leaving and model not in client._losses_agreed]
     for model in with_sets:
-        warn(
-            f"warning: discarded files of {model} leave with {node}: before that, {words.get_command(model)} saves them"
-        )
-    changes = await asyncio.gather(*(changed_files(client, model) for model in apps.running))
-    for model in (model for model, its in zip(apps.running, changes, strict=True) if its):
-        await before_ending(client, model, warn, keeps_sets=not is_leaving)
+        warn(f"warning: the discarded files of {model} leave with {leaving}: {words.get_command(model)} saves them")
+    reports = await asyncio.gather(*(changed_files(client, model) for model in apps.running))
+    for model, (changes, _) in zip(apps.running, reports, strict=True):
+        if changes:
+            await before_ending(client, model, warn, leaving=leaving)
     for model in with_sets:
         if model not in client._losses_agreed:
             _ask(client, model, ())
+
+
+async def files_of(client: Base, model: str) -> list[str]:
+    """A few of the files outside a volume that its processes and sets have."""
+    (changes, _), report = await asyncio.gather(changed_files(client, model), report_of(client, model))
+    of_sets = [file for one in report.sets if one.is_kept for file in one.files or [one.name]]
+    return list(dict.fromkeys([*(file for one in changes for file in one.changed), *of_sets]))[: api.FILES_MAX]
 
 
 async def report_takeover(client: Base, model: str, name: str, inform: Warn, warn: Warn) -> None:

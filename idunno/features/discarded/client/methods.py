@@ -6,8 +6,7 @@ import os
 from pathlib import Path
 
 from idunno.client.connection.base import Base
-from idunno.features.discarded.api import DISCARDED, DiscardedSet
-from idunno.scheduler.api.calls import ByModel
+from idunno.features.discarded.api import DISCARDED, AskSets, DiscardedSet
 
 
 class Discarded(Base):
@@ -21,7 +20,7 @@ class Discarded(Base):
         """
         from idunno.features.discarded.client.download import warn_of_unknown
 
-        report = await self._call(DISCARDED, ByModel(model))
+        report = await self._call(DISCARDED, AskSets(model))
         warn_of_unknown(report)
         return report.sets
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from idunno.base.text import some_of
 from idunno.features.discarded.api import DiscardedReport, DiscardedSet
-from idunno.models.hosted.changed_files import listed
+from idunno.models.hosted.changed_files import is_within, listed
 from idunno.models.hosted.volumes import DISCARDED_DAYS, DISCARDED_SMALL_BYTES
 
 
@@ -23,9 +23,19 @@ def lost(one: DiscardedSet) -> str:
     return f"a set is not kept, because {one.not_kept}: {which(one)}"
 
 
-def rescue(model: str, report: DiscardedReport) -> Iterator[str]:
-    """What becomes of the files of running processes."""
-    if not report.running:
+def obstacles(report: DiscardedReport, new_paths: Sequence[str], advised: Sequence[str]) -> Iterator[str]:
+    """Why the paths that the user adds, or is advised to, would not get the app's files."""
+    if report.why_no_takeover and (new_paths or report.running):
+        yield f"a new path of a volume does not take over its files, because {report.why_no_takeover}"
+    elif own := [path for path in dict.fromkeys([*new_paths, *advised]) if is_within(path, report.own_paths)]:
+        yield f"its volume has earlier files for {some_of(own)}, which are never overwritten"
+
+
+def rescue(model: str, report: DiscardedReport, leaving: str = "") -> Iterator[str]:
+    """What becomes of the files of running processes. `leaving`: their node, if that leaves."""
+    if leaving:
+        yield f"they are lost for good with {leaving}: before that, `idunno stop {model}` and {get_command(model)} save them"
+    if leaving or not report.running:
         return
     yield (
         f"{some_of(report.running)} then keeps them for up to {DISCARDED_DAYS} days, and {get_command(model)} fetches "

@@ -5,12 +5,14 @@ from __future__ import annotations
 from contextlib import aclosing
 from typing import Any, Final
 
-from idunno.base.errors import Conflict, NotFound, PermissionDenied
+from idunno.base.errors import Conflict, IdunnoError, NotFound, PermissionDenied
 from idunno.base.ids import NodeId
 from idunno.base.times import iso_time
 from idunno.coordinator.state_machine.permissions import owns
 from idunno.features.discarded import api
 from idunno.features.discarded.service.survey import ASK_S, OWN_INVENTORY, Inventory, Survey, may_read
+from idunno.features.volumes.api import HOLDER_LAYOUT
+from idunno.models.hosted.web import WEB
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.calls import ByModel
 from idunno.wire.calls import Actor, Call, Empty, Lane, Method, Role, left_s
@@ -34,7 +36,7 @@ class DiscardedService:
         node.server.register(OWN_READ, self._own_read)
         node.server.register(OWN_APPS, self._own_apps)
 
-    async def _list(self, call: Call[ByModel]) -> api.DiscardedReport:
+    async def _list(self, call: Call[api.AskSets]) -> api.DiscardedReport:
         survey, name_of = await self._survey(call), self._machine.roster.name
         try:
             survey.takeover(call.actor)
@@ -45,10 +47,23 @@ class DiscardedService:
         return api.DiscardedReport(
             sets=[self._info(node, one, call.actor) for node, one in survey.sets if one.files or one.taken],
             running=sorted(map(name_of, running)),
+            ending=sorted({name_of(node) for node, _ in survey.ending}),
             short_of_disk=sorted(name_of(node) for node in running if survey.inventories[node].is_disk_short),
             unknown=survey.unknown,
             why_no_takeover=why_no_takeover,
+            own_paths=await self._own_paths(survey.model) if call.request.with_own_paths else [],
         )
+
+    async def _own_paths(self, model: str) -> list[str]:
+        volume = self._machine.volumes.find(model)
+        if volume is None or volume.holder is None or not volume.is_open:
+            return []
+        try:
+            return (
+                await self._node.peers.to(volume.holder).call(HOLDER_LAYOUT, ByModel(model), timeout_s=ASK_S)
+            ).filled
+        except IdunnoError:  # the command tells afterwards what the volume has taken over
+            return []
 
     async def _read(self, call: Call[api.BySet]) -> Empty:
         sets, wanted = (await self._survey(call)).sets, call.request
@@ -66,9 +81,12 @@ class DiscardedService:
     async def _apps(self, call: Call[api.ByNode]) -> api.NodeApps:
         roster, alive = self._machine.roster, {one.node for one in self._node.members() if one.is_alive}
         nodes = alive & {roster.resolve(call.request.node).node} if call.request.node else alive
-        found, _ = await self._node.call_all(nodes, OWN_APPS, Empty(), timeout_s=ASK_S)
+        found, errors = await self._node.call_all(nodes, OWN_APPS, Empty(), timeout_s=ASK_S)
         running = {model for one in found.values() for model in one.running}
-        return api.NodeApps(sorted(running), sorted({model for one in found.values() for model in one.with_sets}))
+        with_sets = {model for one in found.values() for model in one.with_sets}
+        lasting = [model for model in sorted(with_sets) if not self._machine.configs.of(model).ephemeral]
+        has_apps = any(one.runtime == WEB for one in self._machine.registry.each())
+        return api.NodeApps(sorted(running), lasting, sorted(map(roster.name, errors)) if has_apps else [])
 
     async def _survey(self, call: Call[Any]) -> Survey:
         """Raises NotFound, PermissionDenied."""
@@ -96,9 +114,11 @@ class DiscardedService:
     async def _own_inventory(self, call: Call[ByModel]) -> Inventory:
         model, sets = call.request.model, self._sets
         await sets.settle(model, SETTLE_S)
-        running = [one.record for one in sets.processes.values() if one.record.model == model]
+        processes = [one for one in sets.processes.values() if one.record.model == model]
+        running = [one.record for one in processes if one.is_serving]
+        ending = [one.record for one in processes if not one.is_serving]
         ended = [one for one in sets.records.values() if one.model == model and (one.files or one.taken)]
-        return Inventory(running, ended, is_disk_short=bool(running and await sets.lacking_bytes()))
+        return Inventory(running, ended, bool(running and await sets.lacking_bytes()), ending)
 
     async def _own_read(self, call: Call[api.BySet]) -> Empty:
         async with aclosing(self._sets.packed(call.request.name)) as pieces:

@@ -10,6 +10,7 @@ import msgspec
 from idunno.base.errors import Conflict
 from idunno.base.ids import NodeId
 from idunno.base.text import some_of
+from idunno.coordinator.state_machine import trust
 from idunno.coordinator.state_machine.config_changes import is_anothers
 from idunno.coordinator.state_machine.machine_state import MachineState
 from idunno.coordinator.state_machine.schema.configs import Takeover
@@ -29,6 +30,7 @@ class Inventory(msgspec.Struct, frozen=True):
     running: list[SetRecord] = []
     sets: list[SetRecord] = []
     is_disk_short: bool = False
+    ending: list[SetRecord] = []  # they stop, or their sets are not inspected yet
 
 
 OWN_INVENTORY: Final = Method("discarded.own-list", ByModel, Inventory, Role.NODE, provisional=True)
@@ -39,7 +41,9 @@ def may_read(machine: MachineState, actor: Actor, record: SetRecord) -> bool:
     if actor.may(Role.ADMIN):
         return True
     version = version_of(machine, record)
-    return not (record.guarded_by if version is None else is_anothers(version, actor))
+    if version is None or version.denied == trust.REVOKED:  # it has no secrets any more, but the set may
+        return not record.guarded_by
+    return not is_anothers(version, actor)
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +66,10 @@ class Survey:
         return self._of_deployment({node: one.running for node, one in self.inventories.items()})
 
     @property
+    def ending(self) -> list[tuple[NodeId, SetRecord]]:
+        return self._of_deployment({node: one.ending for node, one in self.inventories.items()})
+
+    @property
     def sets(self) -> list[tuple[NodeId, SetRecord]]:
         return self._of_deployment({node: one.sets for node, one in self.inventories.items()})
 
@@ -75,7 +83,7 @@ class Survey:
         roster, serving = self.machine.roster, self.machine.registry.get(self.model)
         if silent := [roster.name(one.node) for one in serving.workers if one.node not in self.inventories]:
             raise Conflict(f"its worker {some_of(silent)} does not respond, or is of an earlier release")
-        running, kept = self.running, [(node, one) for node, one in self.sets if not one.is_gone]
+        running, kept = self.running, [(node, one) for node, one in self.sets if not one.is_gone] + self.ending
         if len(running) > 1 or not has_one_process(serving):
             raise Conflict("it may have several processes, each with its own files")
         if not (running or kept):
