@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from idunno.base.errors import Conflict, Incompatible
+from idunno.base.errors import Conflict
 from idunno.client.connection.base import Base
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import volumes as v
@@ -145,7 +145,7 @@ def test_version_10_takes_nothing_over():
     assert world.machine.registry.first_version("m") == 0
     record = of_serving(world)
     assert has_deployment(world.machine, record)
-    assert refused(world, replace(change(volumes=("a",)), takeover=Takeover(N1, "set"))) is Incompatible
+    assert refused(world, replace(change(volumes=("a",)), takeover=Takeover(N1, "set"))) is Conflict
     with pytest.raises(Conflict):
         Survey(world.machine, "m", {N1: Inventory([record])}).takeover(ALICE)
 
