@@ -7,14 +7,16 @@
 # Rule 3: expressions are Python's `re` on bytes, one line at a time. They backtrack, so this code
 #         never runs in a node's process: child.py runs it in a process that is killed at the
 #         deadline.
+# Rule 4: bytes have a case only in ASCII. So a pattern that ignores case and has other characters
+#         is matched against decoded lines.
 from __future__ import annotations
 
 import re
 import warnings
 import zlib
 from collections import deque
-from collections.abc import Iterable, Iterator
-from typing import Final
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -49,6 +51,13 @@ class _Fields(msgspec.Struct):
 
 
 _FIELDS: Final = msgspec.json.Decoder(_Fields)
+
+
+class _Pattern(NamedTuple):
+    """A compiled pattern."""
+
+    search_line: Callable[[bytes], object]  # returns None if the line does not match
+    literal: re.Pattern[bytes] | None  # plain text, for which whole blocks can be searched
 
 
 class Found(msgspec.Struct):
@@ -88,14 +97,19 @@ def check(query: Query) -> None:
     _compile(query)
 
 
-def _compile(query: Query) -> re.Pattern[bytes]:
+def _compile(query: Query) -> _Pattern:
+    flags = re.IGNORECASE if query.ignore_case else 0
     try:
         with warnings.catch_warnings():
             # Its warnings are about future versions of Python, and do not concern the user.
             warnings.simplefilter("ignore")
             # Compile the text first, so that the position in an error counts characters.
-            re.compile(query.pattern)
-            return re.compile(query.pattern.encode(), re.IGNORECASE if query.ignore_case else 0)
+            for_text = re.compile(query.pattern, flags)
+            encoded = query.pattern.encode()
+            if for_text.flags & re.IGNORECASE and not encoded.isascii():
+                return _Pattern(lambda line: for_text.search(line.decode(errors="replace")), None)
+            for_bytes = re.compile(encoded, flags)
+            return _Pattern(for_bytes.search, for_bytes if is_literal(query.pattern) else None)
     except re.error as error:
         where = f" at character {error.pos + 1}" if error.pos is not None else ""
         raise InvalidArgument(
@@ -182,18 +196,18 @@ class Search:
     def __init__(self, query: Query, node: str, *, gone: bool = False) -> None:
         self.found = Found()
         self._query, self._node, self._gone = query, node, gone
-        self._search = _compile(query).search
+        self._pattern = _compile(query)
         self._filter = Filter(query)
 
     def file(self, name: str, chunks: Iterable[bytes]) -> Iterator[list[Line]]:
         """Batches of lines of one file. A file that cannot be read to its end is named in
         `found.problems`."""
         query = self._query
-        fast = is_literal(query.pattern) and not (query.invert or query.before or query.after)
+        literal = None if query.invert or query.before or query.after else self._pattern.literal
         blocks = whole_lines(chunks)
         batch, batch_bytes = list[Line](), 0
         try:
-            for hit in self._blocks(blocks) if fast else self._lines(blocks):
+            for hit in self._blocks(blocks, literal) if literal else self._lines(blocks):
                 if hit is not None:
                     number, line, is_context = hit
                     batch.append(Line(self._node, name, number, line.decode(errors="replace"), is_context, self._gone))
@@ -206,12 +220,12 @@ class Search:
         if batch:
             yield batch
 
-    def _blocks(self, blocks: Iterable[bytes]) -> _Hits:
+    def _blocks(self, blocks: Iterable[bytes], literal: re.Pattern[bytes]) -> _Hits:
         """Search for plain text in whole blocks, and look only at the lines that contain it."""
-        found, number = self.found, 0
+        found, number, search = self.found, 0, literal.search
         for block in blocks:
             at = counted = 0  # number is that of the last line that ends before `counted`
-            while (match := self._search(block, at)) is not None:
+            while (match := search(block, at)) is not None:
                 start = block.rfind(b"\n", 0, match.start()) + 1
                 at = block.index(b"\n", match.start()) + 1
                 if match.end() - start > LINE_BYTES_MAX:
@@ -234,7 +248,7 @@ class Search:
             yield None
 
     def _lines(self, blocks: Iterable[bytes]) -> _Hits:
-        query, found, search = self._query, self.found, self._search
+        query, found, search = self._query, self.found, self._pattern.search_line
         before: deque[tuple[int, bytes]] = deque(maxlen=query.before)
         number, after = 0, 0
         for block in blocks:

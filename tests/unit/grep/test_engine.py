@@ -213,3 +213,23 @@ def test_log_files_in_the_order_of_time() -> None:
                 yield key, name
 
     assert [name for _, name in sorted(keys())] == ["node.jsonl.10.gz", "node.jsonl.2", "node.jsonl.1", "node.jsonl"]
+
+
+@pytest.mark.parametrize(
+    ("pattern", "lines"),
+    [
+        ("é", [1, 2]),
+        ("CAFÉ", [1, 2]),
+        (r"^caf[è-ë]\b", [1, 2]),
+        ("ошибка|ΟΔΌΣ", [3, 4]),
+        ("[а-я]{6}", [3]),
+        ("ü", [5]),
+        (r"\xff", [5]),
+    ],
+)
+def test_case_is_ignored_beyond_ascii(pattern: str, lines: list[int]) -> None:
+    data = "café\nCAFÉ noir\nОШИБКА\nοδός\n".encode() + b"\xff" + "Ü\ncafe\n".encode()
+    assert numbers(Query(pattern, ignore_case=True), data) == numbers(Query(f"(?i){pattern}"), data) == lines
+    assert numbers(Query(pattern, ignore_case=True, invert=True), data) == sorted({*range(1, 7)} - {*lines})
+    assert find(Query(pattern, ignore_case=True, count_only=True), data)[1].count == len(lines)
+    assert numbers(Query("é"), data) == [1]
