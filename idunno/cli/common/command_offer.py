@@ -1,48 +1,57 @@
-"""Offers to run the command that a deploy has suggested. Scripts are never asked."""
+"""Offers to run the commands that a deploy has suggested. Scripts are never asked.
+
+Rule 1: what runs is parsed from the printed lines, so the two cannot differ. Only what is never
+        printed is added: a trial's request, and the values of private build arguments.
+Rule 2: a dry run changes nothing, so it only plans the printed deploys.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+import shlex
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import wraps
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import click
-from click.core import ParameterSource
 
 from idunno.base.errors import InvalidArgument, ModelFailed
-from idunno.cli.common.running import can_ask, note, report_failure, work
+from idunno.cli.common.running import can_ask, report_failure
 
 if TYPE_CHECKING:
     from idunno.client.deploy.hint import Hint
     from idunno.models.findings import Finding
-    from idunno.planner.advice.whole_command import WholeCommand
-    from idunno.planner.runs.options import ProjectOptions
+
+_HAS_OFFERED: Final = "idunno.has_offered"
+"""A key of click's `meta`, which the commands that the offer runs share."""
 
 
 def offering_command(command: Callable[..., None]) -> Callable[..., None]:
     """Decorates a command that takes a path and the options of a project."""
 
     @wraps(command)
-    def run(**arguments: Any) -> None:
+    def run(**typed: Any) -> None:
         from idunno.client.deploy.hint import HINTS, IS_TRIAL
 
-        IS_TRIAL.set("name" not in arguments)
-        click.get_current_context().call_on_close(lambda: IS_TRIAL.set(False))
+        context, is_trial = click.get_current_context(), "name" not in typed
+        IS_TRIAL.set(is_trial)
+        context.call_on_close(lambda: IS_TRIAL.set(False))
         hints: list[Hint] = []
         token, status = HINTS.set(hints), 0
         try:
-            command(**arguments)
+            command(**typed)
         except (InvalidArgument, ModelFailed) as error:
-            if _offered(hints, arguments) is None:
+            if not _has_offer(hints, typed):
                 raise
             status = report_failure(error, [], "")
         finally:
             HINTS.reset(token)
-        if (whole := _offered(hints, arguments)) is not None and _agrees():
-            if (whole.volumes or whole.links) and not arguments["dry_run"]:
-                model = whole.options.model
-                work(lambda cluster: cluster.set_config(model, volumes=whole.volumes, links=whole.links, told=note))
-            command(**arguments | _arguments_of(whole.options.with_serving_flags()))
+        if _has_offer(hints, typed) and _agrees(_question(hints[-1], typed)):
+            context.meta[_HAS_OFFERED] = True
+            for words in _commands_in(hints[-1].offered_lines):
+                if is_trial:
+                    command(**_trial_arguments(words, typed))
+                else:
+                    _run(words, typed)
         elif status:
             raise click.exceptions.Exit(status)
 
@@ -59,49 +68,53 @@ def late_hint(refusals: Collection[Finding]) -> str:
     return hints[-1].text()
 
 
-def _offered(hints: list[Hint], arguments: dict[str, Any]) -> WholeCommand | None:
-    choices = hints[-1].choices if hints else ()
-    return choices[0] if len(choices) == 1 and can_ask() and not arguments.get("yes") else None
+def _has_offer(hints: Sequence[Hint], typed: Mapping[str, Any]) -> bool:
+    may_ask = can_ask() and not typed.get("yes") and _HAS_OFFERED not in click.get_current_context().meta
+    return may_ask and bool(hints and hints[-1].offered_lines)
 
 
-def _agrees() -> bool:
+def _question(hint: Hint, typed: Mapping[str, Any]) -> str:
+    which = "the container's command" if hint.has_alternatives else "that"
+    return f"Run {which} now, as a dry run?" if typed.get("dry_run") else f"Run {which} now?"
+
+
+def _agrees(question: str) -> bool:
     try:
-        return click.confirm("Run that now?", err=True)
+        return click.confirm(question, err=True)
     except click.Abort:  # the deploy is over, so its status stands
         return False
 
 
-def _arguments_of(options: ProjectOptions) -> dict[str, Any]:
-    """Those in which a suggestion may differ from the user's command."""
-    names = (
-        "path",
-        "container",
-        "web",
-        "relax",
-        "requirements",
-        "groups",
-        "extras",
-        "env_file",
-        "env",
-        "command",
-        "port",
-        "target",
-        "build_args",
-        "arguments",
-        "fetch",
-    )
-    context, numbers = click.get_current_context(), options.serving.numbers
-    repeated = {
-        one.name: numbers[one.opts[0]]
-        for one in context.command.params
-        if one.name and one.opts[0] in numbers and context.get_parameter_source(one.name) is ParameterSource.DEFAULT
+def _commands_in(lines: Sequence[str]) -> list[list[str]]:
+    """The words after `idunno`, as a shell splits them."""
+    return [words[1:] for line in lines if (words := shlex.split(line, comments=True))]
+
+
+def _run(words: Sequence[str], typed: Mapping[str, Any]) -> None:
+    from idunno.cli.root import cli  # it would slow other commands
+
+    name, *arguments = words
+    if typed["dry_run"] and name != "deploy":
+        return
+    command = cli.commands[name]
+    with command.make_context(name, arguments, parent=click.get_current_context().find_root()) as context:
+        if name == "deploy":
+            context.params |= {"dry_run": typed["dry_run"], "verbose": typed["verbose"]}
+            if context.params["name"] == typed["name"]:  # the others are Compose's other services
+                context.params["build_args"] = _with_private_values(context.params["build_args"], typed)
+        command.invoke(context)
+
+
+def _trial_arguments(words: Sequence[str], typed: Mapping[str, Any]) -> dict[str, Any]:
+    """`words`: of a deploy. `try` prints and takes those after the model's name."""
+    printed = click.get_current_context().command.make_context("try", list(words[2:])).params
+    return printed | {
+        "arguments": printed["data"],  # it has no inputs, so these came after `--`
+        "data": typed["data"],
+        "params": typed["params"],
+        "build_args": _with_private_values(printed["build_args"], typed),
     }
-    return (
-        {name: getattr(options, name) for name in names}
-        | repeated
-        | ({"device": options.needs.device, "gpus": options.needs.gpus} if options.offered_gpus else {})
-        | {
-            "network": options.access.ports,
-            "secrets": options.access.secrets,
-        }
-    )
+
+
+def _with_private_values(build_args: Mapping[str, str | None], typed: Mapping[str, Any]) -> dict[str, str | None]:
+    return {name: typed["build_args"].get(name) if value is None else value for name, value in build_args.items()}

@@ -59,8 +59,11 @@ class Hint:
         self._commands: list[WholeCommand] = []
         self.observed = deque[Finding](maxlen=FINDINGS_MAX)
         """What its run and its error have shown."""
-        self.choices: Sequence[WholeCommand] = ()
-        """The commands that `text` has given."""
+        self._has_given_commands = False
+        self.offered_lines: Sequence[str] = ()
+        """The commands that `text` has given, unless the user must choose among them."""
+        self.has_alternatives = False
+        """Commands for the sandbox are printed after those."""
 
     def set_config(self, config: ModelConfig) -> None:
         self._options = replace(self._options, config=config)
@@ -106,7 +109,7 @@ class Hint:
         commands = []
         with _optional():
             commands = self._allowed(completed_offer(offer, self._own()))
-        return _lines(commands, covered) or offer.command
+        return "\n".join(_lines(commands, covered)) or offer.command
 
     def _findings(self) -> list[Finding]:
         return [*(self._attempt.findings if self._attempt else ()), *self.observed]
@@ -119,7 +122,7 @@ class Hint:
     def text(self, *, with_plan: bool = False) -> str:
         """The hint, at most once; "" if no command would help. `with_plan`: with all warnings on
         the command's plan, since those on the user's own are not shown."""
-        if not self.is_on or self.choices:
+        if not self.is_on or self._has_given_commands:
             return ""
         own = self._own()
         commands = self._better_commands(own)
@@ -136,11 +139,12 @@ class Hint:
         if self._is_declared:
             how = f"set {self._declared(commands[0])} for {self._options.model} in the cluster file"
             return "\n".join([*lines, f"{self._gains(commands)}: {how}"])
-        self.choices = commands
+        command_lines = _lines(commands, set())
+        self._has_given_commands, self.offered_lines = True, command_lines if len(commands) == 1 else ()
         if others := commands[0].other_dockerfiles:
             lines.append(f"for another of its builds, deploy {some_of(others)}")
         instead = ". For that, run this instead" if offers_in(own.findings) and not with_plan else ""
-        return "\n".join([*lines, f"{self._gains(commands)}{instead}:", "", _lines(commands, set())])
+        return "\n".join([*lines, f"{self._gains(commands)}{instead}:", "", *command_lines])
 
     def _of_other_services(self, own: Attempt) -> str:
         """For an app that lacks nothing itself."""
@@ -148,7 +152,7 @@ class Hint:
 
         if self._is_declared or offers_in(own.findings) or not _neighbors(own):
             return ""
-        return f"To run the whole project:\n\n{_lines(self._allowed([completed(own)]), set())}"
+        return "\n".join(["To run the whole project:", "", *_lines(self._allowed([completed(own)]), set())])
 
     def add_to(self, error: IdunnoError) -> None:
         self.observed.extend(findings_of(error))
@@ -166,6 +170,7 @@ class Hint:
         notes = command.attempt.build.notes() if command.attempt.build else ()
         parts = [reason, "\n".join([*notes, self.text(with_plan=True)])]
         if others:
+            self.has_alternatives = True
             parts += ["Or choose for the sandbox:", others]
         return "\n\n".join(parts)
 
@@ -238,7 +243,7 @@ class Hint:
         return ", ".join(f"`{key} = {json.dumps(value)}`" for key, value in values.items() if value)
 
 
-def _lines(commands: Sequence[WholeCommand], covered: set[str]) -> str:
+def _lines(commands: Sequence[WholeCommand], covered: set[str]) -> list[str]:
     """`covered` gets the Dockerfiles of their other services, which are no alternatives to them."""
     from idunno.planner.advice.whole_project import project_lines
 
@@ -248,7 +253,7 @@ def _lines(commands: Sequence[WholeCommand], covered: set[str]) -> str:
             neighbors = _neighbors(command.attempt)
             covered.update(os.path.normpath(one.options.path) for one in neighbors)
             lines += project_lines(command, neighbors)
-    return "\n".join(lines)
+    return lines
 
 
 def _neighbors(attempt: Attempt) -> list[Neighbor]:
