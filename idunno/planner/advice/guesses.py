@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from pathlib import Path
 from typing import Final
 
+from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
 from idunno.models.findings import Finding, Gain, Kind, Remedy
 from idunno.models.hosted.changed_files import is_within
@@ -17,6 +19,7 @@ from idunno.models.hosted.links import links_in
 from idunno.models.hosted.volumes import normal_path
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
+from idunno.models.kinds.code_paths import UNKNOWN
 from idunno.models.kinds.files import REQUIREMENTS
 from idunno.models.known.imports import MODULES
 from idunno.models.requirements.lines import lines_of, name_of
@@ -31,7 +34,9 @@ from idunno.planner.needs.programs import programs_of
 from idunno.planner.needs.services import HTTPS, HUB_CLIENTS, api_keys, local_services_of_page, services_of
 from idunno.planner.projects.commands import file_of
 from idunno.planner.projects.folder import TESTS
+from idunno.planner.runs.env_files import read_env_file
 from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.runs.supplied import names_in
 
 MODULES_MAX: Final = 150
 """More code is mostly optional features, so only a run shows what it needs."""
@@ -74,7 +79,7 @@ def guesses_for(options: ProjectOptions, found: FoundModel, build: Build | None)
             text = f"with fetched files, {call.name} is refused: {ONLINE}"
             yield Finding(Kind.GUESS, call.file, text, Remedy(ports=(HTTPS,), env=((OFFLINE_VARIABLE, "0"),)))
     yield from _of_services(options, found, code)
-    yield from _of_files(options, code, directory)
+    yield from _of_files(options, code, directory, _environment(options, found, build))
 
 
 def _of_streamlit(build: Build, code: Code) -> Iterator[Finding]:
@@ -135,8 +140,23 @@ def _unlisted_imports(code: Code, listed: set[str]) -> list[str]:
     ]
 
 
-def _of_files(options: ProjectOptions, code: Code, directory: str) -> Iterator[Finding]:
-    for path, file, obstacle, needs_folder in kept_paths(code, directory):
+def _environment(options: ProjectOptions, found: FoundModel, build: Build | None) -> dict[str, str]:
+    """The variables that the app has under the whole command. A secret's value is UNKNOWN."""
+    declared = {**build.recipe.env, **build.service.env} if build else found.run_files.launch.env
+    secrets = dict.fromkeys((*options.access.secret_names, *options.config.secrets), UNKNOWN)
+    env_file = options.env_file or found.unused_env_file
+    return {**declared, **secrets, **(_in_env_file(env_file) if env_file else {}), **options.variables}
+
+
+def _in_env_file(path: Path) -> dict[str, str]:
+    try:
+        return read_env_file(path)
+    except InvalidArgument:  # a deploy with that file reports it
+        return dict.fromkeys(names_in(path), UNKNOWN)
+
+
+def _of_files(options: ProjectOptions, code: Code, directory: str, environment: Mapping[str, str]) -> Iterator[Finding]:
+    for path, file, obstacle, needs_folder in kept_paths(code, directory, environment):
         if is_within(marked(path) if needs_folder else path, options.config.volumes):
             continue
         lost, remedy = f"what it writes to {path} ends with its process", Remedy()

@@ -27,7 +27,8 @@ from idunno.models.known.credential_files import (
 from idunno.models.known.credentials import is_credential
 from idunno.planner.builds.context import BuildContext
 from idunno.planner.builds.dockerignore import DockerIgnore
-from idunno.planner.projects.folder import HIDDEN, SCANNED_MAX, Folder, is_installed, joined
+from idunno.planner.projects.folder import HIDDEN, SCANNED_MAX, Folder, is_installed, joined, parents
+from idunno.planner.projects.local_databases import local_databases
 from idunno.planner.projects.sending import CREDENTIALS
 from idunno.planner.starts.recipes import of_all_stages
 from idunno.planner.starts.shell import lines_of
@@ -89,11 +90,27 @@ class Selection:
             yield f"the project uses {name}, which is left out ({why}): {how}"
         if exposed := [name for name in self._exposed if name in context.entries]:
             yield f"the build gets {some_of(exposed)}, which may hold credentials: use `--secret`"
+        if databases := [self._in_project(name) for name in self._local_databases()]:
+            yield (
+                f"the image gets {some_of(databases)}, which Git ignores, so its rows and logins would be served: "
+                f"to leave it out, add the line `{databases[0]}` to {IGNORE}"
+            )
         if links := context.outward_links():
             yield f"the image lacks the targets of the symbolic links {some_of(links)}: copy them into the project"
         small = [name for name in context.files() if 100 < context.entries[name].st_size < 200]
         if pointers := [name for name in small if (context.root / name).read_bytes().startswith(LFS_POINTER)]:
             yield f"the build gets only Git LFS pointers for {some_of(pointers)}: run `git lfs pull`"
+
+    def _local_databases(self) -> list[str]:
+        """Those that the Dockerfile copies, unless IGNORE asks for them."""
+        sizes = {name: self.context.entries[name].st_size for name in self.context.files()}
+        found = local_databases(self.context.root, sizes)
+        return [name for name in found if self._is_copied(name) and not self._is_wanted(name)]
+
+    def _is_copied(self, name: str) -> bool:
+        """A Dockerfile that idunno writes copies all."""
+        places = (name, *parents(name))
+        return not self._instructions or any(fnmatchcase(one, copied) for one in places for copied in self._copied)
 
     def _scan(self, directory: str, inherited: str) -> None:
         """`inherited`: why the folder is left out, except for the files that IGNORE asks for."""

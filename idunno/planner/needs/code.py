@@ -91,7 +91,11 @@ class Code:
 
     def later_calls(self, pattern: str) -> list[Call]:
         """Those that a request may make."""
-        return [call for call in self.calls(pattern) if call.node not in self._at_start]
+        return [call for call in self.calls(pattern) if not self.runs_at_start(call.node)]
+
+    def runs_at_start(self, node: ast.AST) -> bool:
+        """Whether no request runs it."""
+        return node in self._at_start
 
     def importers(self, package: str) -> list[str]:
         """The modules that import a package, or a part of it."""

@@ -7,17 +7,18 @@ from __future__ import annotations
 import ast
 import posixpath
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.hosted.changed_files import is_data
 from idunno.models.hosted.companions import has_companions
 from idunno.models.hosted.volumes import check_volume, normal_path
-from idunno.models.kinds.code_paths import UNKNOWN
 from idunno.models.kinds.syntax_trees import nodes_of
 from idunno.models.known import weights
 from idunno.planner.needs.code import BY_FILE, Call, Code
+from idunno.planner.needs.django_settings import django_databases
+from idunno.planner.needs.own_files import own_files
 from idunno.planner.projects.folder import joined
 
 PATHS_MAX: Final = 8
@@ -25,9 +26,6 @@ _CHANGES_ROWS: Final = re.compile(r"(?is)\s*((insert|replace)( or \w+)? into|upd
 _FILE_URL: Final = re.compile(r"(?:sqlite|duckdb)(?:\+\w+)?:///([^?]+)")
 _ADDS_VECTORS: Final = r".*\.(add|upsert|insert|(add|from)_(documents|texts)|upload_\w+|create_table)"
 _OPENS_STORE: Final = r"chromadb\.PersistentClient|lancedb\.connect"
-_LISTS_FOLDER: Final = r"os\.(listdir|scandir|walk)|.*(send_from_directory|Directory(Loader|Reader))"
-_STATE: Final = (".json", ".jsonl", ".csv")
-_BESIDE_AN_INDEX: Final = (*_STATE, ".pkl", ".pickle", ".npy", ".txt")
 
 
 class KeptPath(NamedTuple):
@@ -39,10 +37,12 @@ class KeptPath(NamedTuple):
     needs_folder: bool = False  # it is a database with files beside it
 
 
-def kept_paths(code: Code, directory: str) -> list[KeptPath]:
-    """Relative to the app's working directory, which is `directory` in the project."""
+def kept_paths(code: Code, directory: str, environment: Mapping[str, str] | None = None) -> list[KeptPath]:
+    """Relative to the app's working directory, which is `directory` in the project. `environment`:
+    as for `django_databases`. Raises OSError."""
+    files = [KeptPath(*one) for one in (*django_databases(code, environment or {}), *own_files(code))]
     paths: dict[str, KeptPath] = {}
-    for written in (*_databases(code), *_vector_stores(code), *_own_files(code)):
+    for written in (*_databases(code), *_vector_stores(code), *files):
         if path := _volume_for(code, written.path, directory):
             needs_folder = not path.endswith("/") and (written.needs_folder or has_companions(path))
             paths.setdefault(path, KeptPath(path, written.file, _obstacle(code, path, directory), needs_folder))
@@ -135,37 +135,3 @@ def _vector_stores(code: Code) -> Iterator[KeptPath]:
 def _may_persist(call: Call) -> bool:
     """Chroma's own settings ignore their folder, unless another one turns it on."""
     return not call.name.startswith("chromadb.") or bool(call.argument(None, "is_persistent", "chroma_db_impl"))
-
-
-def _own_files(code: Code) -> Iterator[KeptPath]:
-    """A table that it reads again, and a folder that it lists or serves."""
-    opens = code.calls(r"(aiofiles\.)?open")
-    writes = [call for call in code.later_calls(r"(aiofiles\.)?open") if _is_for_writing(code, call)]
-    writes += code.later_calls(r".*\.(save|to_csv|write_text|write_bytes)")
-    if not writes:
-        return
-    reads = [call for call in opens if not _is_for_writing(code, call)]
-    reads += code.calls(rf"numpy\.load|.*\.(read_csv|read_text|iterdir|r?glob)|{_LISTS_FOLDER}")
-    read = {joined(path) for call in reads for path in _paths(code, call)}
-    suffixes = _BESIDE_AN_INDEX if code.later_calls(r"faiss\.write_index") else _STATE
-    for call in writes:
-        for path in map(joined, _paths(code, call)):
-            folder = posixpath.dirname(path.partition(UNKNOWN)[0])
-            if UNKNOWN in path and folder and folder in read:
-                yield KeptPath(f"{folder}/", call.file)
-            elif path in read and path.endswith(suffixes):
-                yield KeptPath(path, call.file)
-
-
-def _is_for_writing(code: Code, call: Call) -> bool:
-    return any(re.search("[wax+]", mode) for mode in code.strings(call.argument(1, "mode")))
-
-
-def _paths(code: Code, call: Call) -> list[str]:
-    """A method of Path has it before the dot."""
-    function = call.node.func
-    if call.name == "glob.glob":
-        return list(map(posixpath.dirname, code.patterns(call.argument(0))))
-    if isinstance(function, ast.Attribute) and function.attr.endswith(("_text", "_bytes", "iterdir", "glob")):
-        return code.patterns(function.value)
-    return code.patterns(call.argument(0))

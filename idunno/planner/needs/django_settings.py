@@ -1,0 +1,268 @@
+"""Finds the SQLite files in Django's `DATABASES`. Nothing is run.
+
+Rule 1: the settings are followed in their order, with the deployment's variables, since most
+        projects replace a default of SQLite somewhere.
+Rule 2: where a condition is not known, both branches count.
+"""
+
+from __future__ import annotations
+
+import ast
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple, TypeAlias, TypeVar
+
+from idunno.models.kinds.code_paths import UNKNOWN
+from idunno.models.kinds.syntax_trees import any_tree_of, nodes_of
+from idunno.planner.needs.code import BY_FILE, Code, dotted
+from idunno.planner.needs.own_files import Written
+from idunno.planner.needs.values import AppValues, argument_of, name_in
+from idunno.planner.projects.folder import TEXT_BYTES_MAX, joined, parents
+
+_SETTINGS_VARIABLE: Final = "DJANGO_SETTINGS_MODULE"
+_URL_VARIABLE: Final = "DATABASE_URL"
+_ENGINES: Final = ("sqlite3", "spatialite")
+_SQLITE_URL: Final = re.compile(r"(?:sqlite|spatialite):///([^?]+)")
+_READS_VARIABLE: Final = re.compile(r"(os\.)?(getenv|environ\.get)|env(\.(str|bool|path))?|(decouple\.)?config")
+_READS_URL: Final = re.compile(r"dj_database_url\.config|env\.(db|db_url|dj_db_url)")
+_FALSE_WORDS: Final = ("", "0", "false", "no", "off")
+
+T = TypeVar("T")
+Values: TypeAlias = list[object]
+"""What an expression may be: constants, dicts of Values, and `...` for what is not known. A string
+has UNKNOWN for each part that is not."""
+
+
+def django_databases(code: Code, environment: Mapping[str, str]) -> Iterator[Written]:
+    """`environment`: with UNKNOWN as the value of a secret. Raises OSError."""
+    for module in _settings_modules(code, environment) if _uses_database(code) else ():
+        settings = _Settings(code, module, environment)
+        for databases in _dicts(settings.names.get("DATABASES", [])):
+            for database in _dicts(one for values in databases.values() for one in values):
+                if any(engine.endswith(_ENGINES) for engine in _strings(database.get("ENGINE", []))):
+                    yield from (Written(path, module) for path in _strings(database.get("NAME", [])))
+
+
+def _uses_database(code: Code) -> bool:
+    """Every new project has the setting, also one that only serves a model."""
+    if not code.importers("django"):
+        return False
+    has_models = any(nodes_of(code.trees[name], ast.ClassDef) for name in code.importers("django.db"))
+    has_queries = any(isinstance(node, ast.Attribute) and node.attr in ("objects", "session") for node in code.nodes)
+    return has_models or has_queries or bool(code.importers("django.contrib.auth") or code.calls(r"django\.db\..*"))
+
+
+def _settings_modules(code: Code, environment: Mapping[str, str]) -> list[str]:
+    """Those that the variable may name, or else all that have the setting."""
+    defaults = [
+        call for call in code.calls(r".*environ\.setdefault") if _SETTINGS_VARIABLE in code.strings(call.argument(0))
+    ]
+    names = [name for call in defaults for name in code.strings(call.argument(1))]
+    if environment.get(_SETTINGS_VARIABLE, UNKNOWN) != UNKNOWN:
+        names = [environment[_SETTINGS_VARIABLE]]
+    places = dict.fromkeys(place for call in defaults for place in parents(call.file)) or [""]
+    if named := list(filter(None, (_module(code, places, name) for name in dict.fromkeys(names)))):
+        return named
+    return [name for name, tree in code.trees.items() if any(one.id == "DATABASES" for one in nodes_of(tree, ast.Name))]
+
+
+def _module(code: Code, places: Iterable[str], name: str) -> str:
+    """The file of a dotted name, below the first of these folders that has it; "" if none has."""
+    paths = (joined(place, *name.split(".")) for place in places)
+    return next((one for path in paths for one in (joined(path, "__init__.py"), f"{path}.py") if one in code.files), "")
+
+
+def _imported(code: Code, module: str, node: ast.ImportFrom) -> str:
+    places = parents(module)
+    return _module(code, places[node.level - 1 : node.level] if node.level else places, node.module or "")
+
+
+def _trees_from(code: Code, first: str) -> dict[str, ast.Module]:
+    """Of a module and its imports. A variable may name one that `code` lacks."""
+    trees, modules = {}, [first]
+    for module in modules:  # grows during the loop
+        trees[module] = code.trees.get(module) or _parsed(code, module)
+        imported = (_imported(code, module, node) for node in nodes_of(trees[module], ast.ImportFrom))
+        modules += [one for one in dict.fromkeys(imported) if one and one not in modules]
+    return trees
+
+
+def _parsed(code: Code, module: str) -> ast.Module:
+    path = code.files[module]
+    try:
+        return any_tree_of(path) if path.stat().st_size <= TEXT_BYTES_MAX else ast.Module([], [])
+    except (SyntaxError, ValueError, RecursionError):  # the app's start reports that
+        return ast.Module([], [])
+
+
+class _Lookup(NamedTuple):
+    """An expression that reads an environment variable."""
+
+    variable: str
+    default: ast.expr | None
+
+
+def _lookup_in(node: ast.expr) -> _Lookup | None:
+    """As `os`, django-environ, environs and python-decouple write it."""
+    match node:
+        case ast.Subscript(owner, ast.Constant(str(variable))) if name_in(owner) == "environ":
+            return _Lookup(variable, None)
+        case ast.Call(function, [ast.Constant(str(variable)), *_]) if _READS_VARIABLE.fullmatch(dotted(function)):
+            unset = ast.Constant(None) if dotted(function).endswith(("getenv", "environ.get")) else None
+            return _Lookup(variable, argument_of(node, 1, "default") or unset)
+    return None
+
+
+class _Paths(AppValues):
+    """Also knows the variables that are part of a path or a URL."""
+
+    def _evaluate(self, node: ast.expr) -> Iterable[str]:
+        if (lookup := _lookup_in(node)) is None:
+            return super()._evaluate(node)
+        if lookup.variable in self._variables:
+            return [self._variables[lookup.variable]]
+        return self._values(lookup.default) if lookup.default else []
+
+
+class _Settings:
+    """The names that a settings module has at its end."""
+
+    def __init__(self, code: Code, module: str, environment: Mapping[str, str]) -> None:
+        self.names: dict[str, Values] = {}
+        self._code, self._environment, self._unread = code, environment, _trees_from(code, module)
+        self._paths = _Paths({f"{BY_FILE}/{name}": tree for name, tree in self._unread.items()}, environment, ())
+        self._follow_module(module, is_sure=True)
+
+    def _follow_module(self, module: str, *, is_sure: bool) -> None:
+        if (tree := self._unread.pop(module, None)) is not None:
+            self._follow(module, tree.body, is_sure=is_sure)
+
+    def _follow(self, module: str, statements: Sequence[ast.stmt], *, is_sure: bool) -> None:
+        """`is_sure`: they run whatever the unknown conditions are."""
+        for statement in statements:
+            match statement:
+                case ast.ImportFrom():
+                    self._follow_module(_imported(self._code, module, statement), is_sure=is_sure)
+                case ast.If(test, body, otherwise):
+                    for block in (blocks := self._branches(test, body, otherwise)):
+                        self._follow(module, block, is_sure=is_sure and len(blocks) == 1)
+                case ast.Try(body):
+                    self._follow(module, body, is_sure=is_sure)
+                case ast.Assign([target], value) | ast.AnnAssign(target, value=ast.expr() as value):
+                    self._assign(target, self._values(value), is_sure=is_sure)
+                case ast.Expr(ast.Call(ast.Attribute(owner, "update"), [other])):
+                    for entries in _dicts(self._values(other)):
+                        _update(_dicts(self._values(owner)), entries, is_sure=is_sure)
+                case ast.Expr(ast.Call(ast.Attribute(ast.Name("django_heroku" | "django_on_heroku"), "settings"))):
+                    if _URL_VARIABLE in self._environment:
+                        self.names["DATABASES"] = [{"default": [_database_at(self._environment[_URL_VARIABLE])]}]
+
+    def _assign(self, target: ast.expr, values: Values, *, is_sure: bool) -> None:
+        match target:
+            case ast.Name(name):
+                _update([self.names], {name: values}, is_sure=is_sure)
+            case ast.Subscript(owner, ast.Constant(str(key))):
+                _update(_dicts(self._values(owner)), {key: values}, is_sure=is_sure)
+
+    def _values(self, node: ast.expr) -> Values:
+        if isinstance(node, ast.Call) and (urls := self._urls(node)):
+            return [_database_at(url) for url in urls]
+        if lookup := _lookup_in(node):
+            return self._looked_up(lookup)
+        match node:
+            case ast.Constant(value):
+                return [value]
+            case ast.Name(name) if name in self.names:
+                return self.names[name]
+            case ast.Dict(keys, values):
+                return [self._dict(zip(keys, values, strict=True))]
+            case ast.Subscript(owner, ast.Constant(str(key))):
+                return [one for entries in _dicts(self._values(owner)) for one in entries.get(key, [])] or [...]
+            case ast.IfExp(test, body, otherwise):
+                return [one for branch in self._branches(test, body, otherwise) for one in self._values(branch)]
+            case ast.BoolOp(operator, [first, *others]):
+                rest = ast.BoolOp(operator, others) if others[1:] else others[0]
+                branches = (first, rest) if isinstance(operator, ast.Or) else (rest, first)
+                return [one for branch in self._branches(first, *branches) for one in self._values(branch)]
+            case ast.UnaryOp(ast.Not(), operand):
+                return list(self._branches(operand, False, True))
+            case ast.Compare(left, [operator], [right]):
+                return self._compared(left, operator, right)
+            case ast.Call(ast.Attribute(text, "lower" | "strip" as method), []):
+                return [getattr(one, method)() if isinstance(one, str) else one for one in self._values(text)]
+            case ast.Call(ast.Name("bool" | "int" | "str"), [value]):
+                return self._values(value)
+        return [one for one in self._paths.values(node) if one != UNKNOWN] or [...]
+
+    def _looked_up(self, lookup: _Lookup) -> Values:
+        if lookup.variable in self._environment:
+            return [self._environment[lookup.variable]]
+        return self._values(lookup.default) if lookup.default else [...]
+
+    def _urls(self, call: ast.Call) -> Values:
+        """Those of a call that makes a database's settings from a URL; [] for other calls."""
+        name = dotted(call.func)
+        if name == "dj_database_url.parse" and (url := argument_of(call, 0, "url")):
+            return self._values(url)
+        cast = argument_of(call, None, "cast")
+        if _READS_URL.fullmatch(name) or (cast is not None and re.search("url|parse", dotted(cast))):
+            variable = _strings(self._values(argument_of(call, 0, "env", "var") or ast.Constant(_URL_VARIABLE)))
+            default = argument_of(call, 1, "default") or ast.Constant(None)
+            return self._looked_up(_Lookup(variable[0] if variable else "", default))
+        return []
+
+    def _dict(self, items: Iterable[tuple[ast.expr | None, ast.expr]]) -> dict[str, Values]:
+        entries: dict[str, Values] = {}
+        for key, value in items:
+            if key is None:  # as in {**other}
+                entries |= next(_dicts(self._values(value)), {})
+            elif isinstance(key, ast.Constant):
+                entries[str(key.value)] = self._values(value)
+        return entries
+
+    def _compared(self, left: ast.expr, operator: ast.cmpop, right: ast.expr) -> Values:
+        is_negated = isinstance(operator, ast.NotEq | ast.IsNot | ast.NotIn)
+        match operator, self._values(left):
+            case ast.In() | ast.NotIn(), [str(variable)] if name_in(right) == "environ":
+                return [(variable in self._environment) != is_negated]
+            case ast.In() | ast.NotIn(), ["test" | "pytest"]:  # in the command line, or among the modules
+                return [is_negated]
+            case ast.In() | ast.NotIn(), [value] if isinstance(right, ast.Tuple | ast.List | ast.Set):
+                others = [one for element in right.elts for one in self._values(element)]
+            case ast.Eq() | ast.NotEq() | ast.Is() | ast.IsNot(), [value] if len(others := self._values(right)) == 1:
+                pass
+            case _:
+                return [...]
+        is_known = others == [None] or UNKNOWN not in "".join(_strings([value, *others]))
+        return [(value in others) != is_negated] if is_known and ... not in (value, *others) else [...]
+
+    def _branches(self, test: ast.expr, if_true: T, if_false: T) -> list[T]:
+        """Those that may be taken."""
+        values = self._values(test)
+        truths = {True, False} if ... in values else set(map(_is_true, values))
+        return [branch for truth, branch in ((True, if_true), (False, if_false)) if truth in truths]
+
+
+def _is_true(value: object) -> bool:
+    """A variable is read as the libraries cast it."""
+    return value.lower() not in _FALSE_WORDS if isinstance(value, str) else bool(value)
+
+
+def _database_at(url: object) -> dict[str, Values]:
+    """Without a URL it is empty, so that an `update` changes nothing."""
+    if isinstance(url, str) and (found := _SQLITE_URL.match(url)):
+        return {"ENGINE": [_ENGINES[0]], "NAME": [found[1]]}
+    return {"ENGINE": [...], "NAME": [...]} if url else {}
+
+
+def _update(dicts: Iterable[dict[str, Values]], entries: Mapping[str, Values], *, is_sure: bool) -> None:
+    for one in dicts:
+        one |= {key: values if is_sure else [*one.get(key, []), *values] for key, values in entries.items()}
+
+
+def _dicts(values: Iterable[object]) -> Iterator[dict[str, Values]]:
+    return (one for one in values if isinstance(one, dict))
+
+
+def _strings(values: Values) -> list[str]:
+    return [one for one in values if isinstance(one, str)]
