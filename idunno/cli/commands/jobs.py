@@ -29,7 +29,8 @@ from idunno.cli.common.table_options import (
     column_option,
     format_option,
     formulas_option,
-    keep_option,
+    keep_options,
+    kept_option,
     names_option,
     output_option,
     param_option,
@@ -62,8 +63,7 @@ if TYPE_CHECKING:
 @output_option
 @table_option
 @click.option("--format", type=click.Choice([*FORMATS, "delta"]), help="The format, whatever FILE is called.")
-@keep_option
-@click.option("--keep-all", is_flag=True, help="Repeat all input columns in the table.")
+@keep_options
 @column_option
 @names_option
 @param_option
@@ -448,7 +448,7 @@ def retention(age_s: float | None, job: str | None) -> None:
 @output_option
 @table_option
 @format_option
-@keep_option
+@kept_option
 @formulas_option
 @click.option("--list", "listed", is_flag=True, help="List the job's output files in the file store instead.")
 def results(

@@ -6,13 +6,14 @@ import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import IO, Any, Final
 
 import click
 
 from idunno.base.os_errors import naming
-from idunno.cli.common.options import LOCAL, settings
+from idunno.cli.common.options import LOCAL, settings, together
 from idunno.cli.common.running import STDOUT, protect_inputs, usage
 from idunno.client.jobs.connectors import Target, target_of
 from idunno.client.tables.formats import FORMATS, JSON_LINES, format_of
@@ -56,9 +57,12 @@ param_option: Final = click.option(
 column_option: Final = click.option(
     "--column", default="", metavar="NAME", help="The column with the texts, images or recordings."
 )
-keep_option: Final = click.option(
-    "--keep", multiple=True, callback=_columns, metavar="COL[,COL]", help="Repeat these input columns in the table."
+_keep: Final = partial(click.option, "--keep", multiple=True, callback=_columns, metavar="COL[,COL]")
+keep_options: Final = together(
+    _keep(help="Repeat these input columns in the table. The model gets them only if it declares them."),
+    click.option("--keep-all", is_flag=True, help="Repeat all input columns in the table. The model gets them too."),
 )
+kept_option: Final = _keep(help="Repeat only these of the job's kept columns in the table.")
 names_option: Final = click.option(
     "--names", multiple=True, callback=_columns, metavar="COL[,COL]", help="The columns of CSV files without a header."
 )

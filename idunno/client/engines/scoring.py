@@ -30,8 +30,9 @@ from idunno.client.serving.python_input import takes_arrow
 from idunno.client.serving.tables import MemoryTable, partition_of, table_of, write_arrow
 from idunno.formats.comparison import fails_spot_check
 from idunno.formats.values import count_of
-from idunno.inputs.common.column_matching import column_spec, fold_name
+from idunno.inputs.common.column_matching import column_spec, fold_name, is_text_name
 from idunno.inputs.common.fields import as_spelled_in
+from idunno.inputs.common.withheld import withheld_note
 from idunno.models.columns import listed
 from idunno.models.signature import COMPILED, IMAGE, declared_columns, takes_files
 
@@ -69,6 +70,16 @@ def inputs_of(plan: Plan, partition: MemoryTable) -> Any:
         raise InvalidArgument("all columns are kept, so none is left for the model: use keep_all=True")
     is_media = takes_files(signature) or signature.inputs[0].meaning == IMAGE
     return _files(partition.cells(names[0])) if is_media and len(names) == 1 else partition.select(names)
+
+
+def warn_of_withheld(plan: Plan) -> None:
+    """Where the predictor is made, since nobody reads the log of an executor."""
+    note = withheld_note(plan.signature, plan.chosen, keep_all="keep_all=True")
+    texts = list(filter(is_text_name, plan.chosen.keep))
+    if texts and column_spec(plan.signature, plan.sent).is_one_text:  # a job would take its string from there
+        note = f"the model does not get the kept {listed(texts)}: if it needs that, give column={texts[0]!r}"
+    if note:
+        log.warning("%s: %s", plan.model, note)
 
 
 def _files(cells: Any) -> Any:

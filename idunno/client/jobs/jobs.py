@@ -233,8 +233,9 @@ class Jobs(Base):
         database with an SQL `query`. This machine reads it, with its own credentials, and calls
         `received(done, total)` with the bytes read; `total` is 0 if it is not known.
 
-        `keep` names the input columns that `to_pandas`, `to_arrow` and `save` repeat; `keep_all`
-        keeps all. `column` holds the texts, images or recordings. `params` are passed to the model.
+        `keep` names the input columns that `to_pandas`, `to_arrow` and `save` repeat. The model
+        gets them only if it declares them. `keep_all` keeps all, and withholds none.
+        `column` holds the texts, images or recordings. `params` are passed to the model.
         `names` are the columns of a text file or sheet that has no header.
         `columnar` stores the results as columns, from which a table is made several times faster;
         keeping columns implies it.

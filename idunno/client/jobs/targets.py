@@ -41,6 +41,12 @@ class JobTarget(NamedTuple):
     async def signature(self) -> Signature | None:
         return await stored_signature(self.client, self.first.model, self.first.version, self.deadline)
 
+    async def reader_signatures(self) -> list[Signature]:
+        """Of all models that read the input."""
+        if self.pipeline is not None:
+            return await self._signatures(self.pipeline.readers)
+        return list(filter(None, [await self.signature()]))
+
     async def all_columns(self) -> Signature | None:
         """A signature with the columns of all models that read the input."""
         signature = await self.signature()

@@ -11,7 +11,7 @@ from idunno.cli.common import render
 from idunno.cli.common.job_summary import retain_option
 from idunno.cli.common.options import BATCH, MODEL, TEXT, Section, group, stated
 from idunno.cli.common.running import note, result, work
-from idunno.cli.common.table_options import column_option, formulas_option, keep_option, names_option, param_option
+from idunno.cli.common.table_options import column_option, formulas_option, keep_options, names_option, param_option
 from idunno.features.datasets import cli as datasets
 
 if TYPE_CHECKING:
@@ -51,8 +51,7 @@ def schedule() -> None:
     "--format", type=click.Choice(["parquet", "csv", "jsonl", "delta"]), help="Of the results. [default: parquet]"
 )
 @click.option("--batch-size", type=BATCH, metavar="B", help="Rows per task. [default: chosen by their cost]")
-@keep_option
-@click.option("--keep-all", is_flag=True, help="Repeat all input columns in the table.")
+@keep_options
 @column_option
 @names_option
 @param_option

@@ -6,8 +6,11 @@ from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import Any, TypedDict, Unpack
 
+from idunno.base.errors import IdunnoError
+from idunno.base.text import join_notes
 from idunno.client import compat
 from idunno.client.connection.base import Base, log, new_request
+from idunno.client.jobs.targets import job_target
 from idunno.features.datasets.client import check_supported, spec_of
 from idunno.features.schedules.api import (
     ACCEPT_SCHEDULE,
@@ -24,6 +27,8 @@ from idunno.features.schedules.api import (
     ScheduleSpec,
 )
 from idunno.features.schedules.core.cron import step_note
+from idunno.inputs.common.withheld import withheld_note
+from idunno.jobs.datasets.pieces import options_of
 from idunno.scheduler.api.calls import GET_JOB, GetJob, JobInfo
 from idunno.wire.calls import A, Empty, Method, Q
 
@@ -136,7 +141,22 @@ async def put_schedule(client: Base, spec: ScheduleSpec) -> ScheduleInfo:
     info = await _call(client, ADD_SCHEDULE, AddSchedule(spec))
     if note := step_note(spec.cron):
         log.warning("schedule %s: %s", spec.name, note)
+    await _warn_of_withheld(client, spec)
     return info
+
+
+async def _warn_of_withheld(client: Base, spec: ScheduleSpec) -> None:
+    """Its runs say so too, but nobody may be watching them."""
+    if not spec.dataset.keep:
+        return
+    try:
+        target = await job_target(client, spec.dataset.model, client._deadline())
+        signatures = await target.reader_signatures()
+    except IdunnoError as error:  # the schedule is stored all the same
+        log.info("schedule %s: its kept columns are not checked before its first run: %s", spec.name, error)
+        return
+    if note := join_notes(*(withheld_note(one, options_of(spec.dataset)) for one in signatures)):
+        log.warning("schedule %s: %s", spec.name, note)
 
 
 async def _call(client: Base, method: Method[Q, A], request: Q) -> A:

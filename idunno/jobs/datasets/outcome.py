@@ -142,7 +142,8 @@ def with_notes(report: DatasetReport, manifest: Manifest, spec: DatasetSpec) -> 
         for cause, count in (part.notes or {}).items():
             found[cause if cause in known else left_out].append((part, count))
     notes = [_summed(cause, known.get(cause, LEFT_OUT), counts) for cause, counts in found.items()]
-    notes = [*report.notes, *sorted(notes, key=lambda note: (not note.is_warning, -note.files))]
+    notes = [*report.notes, *sorted(notes, key=lambda note: -note.files)]
+    notes.sort(key=lambda note: not note.is_warning)
     return replace(report, row_errors=sum(count for _, count in found[ROW_ERRORS]), notes=first_of(notes))
 
 

@@ -12,7 +12,6 @@ from idunno.inputs.common.rows import Chunk
 from idunno.inputs.tensors.feeds import Group
 from idunno.models.columns import listed
 from idunno.models.openai import GENERATING
-from idunno.models.options import Options
 from idunno.models.results import OUTPUT
 from idunno.models.signature import Signature
 from idunno.runner.interface.model import CallContext, Observer
@@ -20,15 +19,11 @@ from idunno.runner.interface.model import CallContext, Observer
 SHOWN_CHARACTERS: Final = 80
 
 
-def unfilled_fields(signature: Signature, chosen: Options, read_head: Callable[[], Chunk]) -> str:
-    """A note on the fields that the first rows lack, or may lack; "" if there are none."""
+def unfilled_fields(signature: Signature, read_head: Callable[[], Chunk]) -> str:
+    """A note on the fields that the first rows lack; "" if there are none."""
     if not set(GENERATING).isdisjoint(signature.endpoints):
         return ""  # a chat model takes a prompt or messages, and has no default for either
     if not (fields := fields_of(signature)):
-        if signature.route and chosen.keep and not chosen.keep_all:
-            return (
-                f"the app declares no fields, so it does not get the kept {listed(chosen.keep)}: --keep-all sends all"
-            )
         return ""
     head = read_head()
     rows = with_field_names(head.rows, signature, head.origin) if isinstance(head.rows, Iterable) else ()

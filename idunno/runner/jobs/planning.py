@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import NOTE_CHARACTERS_MAX, one_line
 from idunno.inputs.common.rows import CELLS_AT_ONCE, HEAD_ROWS, Budget, Chunk, Reader
+from idunno.inputs.common.withheld import withheld_note
 from idunno.inputs.formats import has_index
 from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.ipc.control import EDGE_BYTES, Count, RowCount, Survey, Surveyed
@@ -97,7 +98,8 @@ def plan_source(
     def head() -> Iterator[Group]:
         yield from feeds(read_head(), signature)[0]
 
-    unfilled = unfilled_fields(signature, chosen, read_head)
+    withheld = withheld_note(signature, chosen) if request.split is None else ""  # a dataset's plan has it
+    unfilled = unfilled_fields(signature, read_head)
     truncation = model.truncation
     warning = model.note(head(), context) if truncation is None else _truncation_note(truncation, context, count, read)
     is_part = request.is_part or request.split is not None
@@ -117,7 +119,7 @@ def plan_source(
         if chosen.keeps_columns:
             raise InvalidArgument(f"{apart}: keep the index in its code, or keep no columns")
     note = one_line(
-        "; ".join(filter(None, (unfilled, source.note, warning, apart))), characters_max=NOTE_CHARACTERS_MAX
+        "; ".join(filter(None, (withheld, unfilled, source.note, warning, apart))), characters_max=NOTE_CHARACTERS_MAX
     )
     width = row_width(plan, signature)
     whole_rows = verdicts.one_call_rows(count, width, os.path.getsize(request.path)) if plan.one_call else 0

@@ -17,13 +17,14 @@ from idunno.coordinator.state_machine.schema.dataset_commands import PlanDataset
 from idunno.coordinator.state_machine.schema.names import manifest_file, splits_file
 from idunno.coordinator.state_machine.schema.records import Attempt
 from idunno.coordinator.state_machine.state.attempts import are_used_up
+from idunno.inputs.common.withheld import withheld_note
 from idunno.jobs.datasets import manifest as manifests
 from idunno.jobs.datasets import outcome
 from idunno.jobs.datasets.guard import ELSEWHERE, Guard
 from idunno.jobs.datasets.inputs import Inputs, folder_of
 from idunno.jobs.datasets.manifest import MANIFEST, SUCCESS, Manifest
 from idunno.jobs.datasets.notes import cause_of
-from idunno.jobs.datasets.pieces import Layout
+from idunno.jobs.datasets.pieces import TABLE_KINDS, Layout, options_of
 from idunno.jobs.datasets.planning import Planner, RunPlan
 from idunno.jobs.datasets.reuse import Earlier
 from idunno.jobs.datasets.spec import DatasetNote
@@ -66,11 +67,11 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
     untouched = await offload(lambda: guard.check_fit(draft.manifest)) if guard else ""
     plan, planner, grown = await _plan(run, source, inputs, draft, earlier)
     replaced = await offload(lambda: guard.check_losses(plan.manifest, earlier)) if guard else ""
-    warnings = await _warnings(run, inputs)
-    plan = plan._replace(report=replace(plan.report, notes=warnings))
+    own_notes = [*await _warnings(run, inputs), *_withheld_notes(run, inputs)]
+    plan = plan._replace(report=replace(plan.report, notes=own_notes))
     # The ledger cuts a long note, so what concerns earlier results comes first.
     notes = (replaced, _pulled_in_note(plan.manifest), unchecked, inputs.note, grown, untouched, draft.note)
-    note = join_notes(*(warning.text for warning in warnings), *notes)
+    note = join_notes(*(one.text for one in own_notes), *notes)
     done = PlanDataset(run.record.job, run.node, "", note=note, report=msgspec.json.encode(plan.report))
     if spec.dry_run:
         return done
@@ -147,6 +148,13 @@ async def _warnings(run: Run, inputs: Inputs) -> list[DatasetNote]:
         DatasetNote(cause=cause_of(text), text=text, is_warning=True, files=1, examples=[folder])
         for folder, text in texts.items()
     ]
+
+
+def _withheld_notes(run: Run, inputs: Inputs) -> list[DatasetNote]:
+    """Every run has them, since only the first takes a sample."""
+    readers = filter(None, run.readers) if inputs.kind in TABLE_KINDS else ()
+    texts = dict.fromkeys(withheld_note(signature, options_of(run.spec)) for signature in readers)
+    return [DatasetNote(cause=cause_of(text), text=text, files=1, examples=[inputs.folder]) for text in texts if text]
 
 
 def _pulled_in_note(manifest: Manifest) -> str:
