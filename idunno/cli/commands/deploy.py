@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final, Unpack
+from typing import TYPE_CHECKING, Any, Final, Unpack
 
 import click
 
 from idunno.base.compat import batch_rejection_in, unanswered_replay_in
 from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed, NotFound
 from idunno.cli.common import owners, render
-from idunno.cli.common.command_offer import offering_command
+from idunno.cli.common.command_offer import offering_command, run_for_deploy
 from idunno.cli.common.deployed import show_deployed
 from idunno.cli.common.options import (
     BATCH,
@@ -129,6 +129,12 @@ def _after_separator(ctx: click.Context, param: click.Parameter, given: tuple[st
     return arguments
 
 
+def run_printed(words: list[str], typed: Mapping[str, Any]) -> None:
+    from idunno.features.config.cli import config  # it would slow a deploy
+
+    run_for_deploy(words, typed, config=config)
+
+
 @command("deploy", section=Section.EVERYDAY, brief="serve a model", example=_EXAMPLES, headings=_HEADINGS)
 @click.argument("name", type=MODEL)
 @click.argument("path", type=LOCAL)
@@ -233,7 +239,7 @@ def _after_separator(ctx: click.Context, param: click.Parameter, given: tuple[st
     help="Do not ask before taking over another user's model, dropping options of the serving version, discarding "
     "files outside a volume, or serving a version that fails all recent rows.",
 )
-@offering_command
+@offering_command(run_printed)
 def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
     """Deploy the model in PATH as NAME, and wait until every assigned worker is ready.
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import click
 
@@ -23,39 +23,70 @@ if TYPE_CHECKING:
 
 _HAS_OFFERED: Final = "idunno.has_offered"
 """A key of click's `meta`, which the commands that the offer runs share."""
+Command: TypeAlias = Callable[..., None]
+RunPrinted: TypeAlias = Callable[[list[str], Mapping[str, Any]], None]
+"""Takes the words after `idunno`, and the arguments of the user's own command."""
 
 
-def offering_command(command: Callable[..., None]) -> Callable[..., None]:
+def offering_command(run_printed: RunPrinted) -> Callable[[Command], Command]:
     """Decorates a command that takes a path and the options of a project."""
 
-    @wraps(command)
-    def run(**typed: Any) -> None:
-        from idunno.client.deploy.hint import HINTS, IS_TRIAL
+    def decorate(command: Command) -> Command:
+        return wraps(command)(lambda **typed: _run_and_offer(command, typed, run_printed))
 
-        context, is_trial = click.get_current_context(), "name" not in typed
-        IS_TRIAL.set(is_trial)
-        context.call_on_close(lambda: IS_TRIAL.set(False))
-        hints: list[Hint] = []
-        token, status = HINTS.set(hints), 0
-        try:
-            command(**typed)
-        except (InvalidArgument, ModelFailed) as error:
-            if not _has_offer(hints, typed):
-                raise
-            status = report_failure(error, [], "")
-        finally:
-            HINTS.reset(token)
-        if _has_offer(hints, typed) and _agrees(_question(hints[-1], typed)):
-            context.meta[_HAS_OFFERED] = True
-            for words in _commands_in(hints[-1].offered_lines):
-                if is_trial:
-                    command(**_trial_arguments(words, typed))
-                else:
-                    _run(words, typed)
-        elif status:
-            raise click.exceptions.Exit(status)
+    return decorate
 
-    return run
+
+def _run_and_offer(command: Command, typed: Mapping[str, Any], run_printed: RunPrinted) -> None:
+    from idunno.client.deploy.hint import HINTS, IS_TRIAL
+
+    context = click.get_current_context()
+    IS_TRIAL.set("name" not in typed)
+    context.call_on_close(lambda: IS_TRIAL.set(False))
+    hints: list[Hint] = []
+    token, status = HINTS.set(hints), 0
+    try:
+        command(**typed)
+    except (InvalidArgument, ModelFailed) as error:
+        if not _has_offer(hints, typed):
+            raise
+        status = report_failure(error, [], "")
+    finally:
+        HINTS.reset(token)
+    if _has_offer(hints, typed) and _agrees(_prompt(hints[-1], typed)):
+        context.meta[_HAS_OFFERED] = True
+        for words in _commands_in(hints[-1].offered_lines):
+            run_printed(words, typed)
+    elif status:
+        raise click.exceptions.Exit(status)
+
+
+def run_for_deploy(words: list[str], typed: Mapping[str, Any], *, config: click.Command) -> None:
+    """A RunPrinted, given the command `config`."""
+    (name, *arguments), current = words, click.get_current_context()
+    command = {"deploy": current.command, "config": config}[name]
+    if typed["dry_run"] and command is config:
+        return
+    with command.make_context(name, arguments, parent=current.find_root()) as context:
+        if command is not config:
+            context.params |= {"dry_run": typed["dry_run"], "verbose": typed["verbose"]}
+            if context.params["name"] == typed["name"]:  # the others are Compose's other services
+                context.params["build_args"] = _with_private_values(context.params["build_args"], typed)
+        command.invoke(context)
+
+
+def run_for_trial(words: list[str], typed: Mapping[str, Any]) -> None:
+    """A RunPrinted. `try` prints a deploy's words without the model's name."""
+    current = click.get_current_context()
+    printed = current.command.make_context("try", words[2:]).params
+    printed |= {
+        "arguments": printed["data"],  # it has no inputs, so these came after `--`
+        "data": typed["data"],
+        "params": typed["params"],
+        "build_args": _with_private_values(printed["build_args"], typed),
+    }
+    assert current.command.callback is not None
+    current.command.callback(**printed)
 
 
 def late_hint(refusals: Collection[Finding]) -> str:
@@ -73,14 +104,14 @@ def _has_offer(hints: Sequence[Hint], typed: Mapping[str, Any]) -> bool:
     return may_ask and bool(hints and hints[-1].offered_lines)
 
 
-def _question(hint: Hint, typed: Mapping[str, Any]) -> str:
+def _prompt(hint: Hint, typed: Mapping[str, Any]) -> str:
     which = "the container's command" if hint.has_alternatives else "that"
     return f"Run {which} now, as a dry run?" if typed.get("dry_run") else f"Run {which} now?"
 
 
-def _agrees(question: str) -> bool:
+def _agrees(prompt: str) -> bool:
     try:
-        return click.confirm(question, err=True)
+        return click.confirm(prompt, err=True)
     except click.Abort:  # the deploy is over, so its status stands
         return False
 
@@ -88,32 +119,6 @@ def _agrees(question: str) -> bool:
 def _commands_in(lines: Sequence[str]) -> list[list[str]]:
     """The words after `idunno`, as a shell splits them."""
     return [words[1:] for line in lines if (words := shlex.split(line, comments=True))]
-
-
-def _run(words: Sequence[str], typed: Mapping[str, Any]) -> None:
-    from idunno.cli.root import cli  # it would slow other commands
-
-    name, *arguments = words
-    if typed["dry_run"] and name != "deploy":
-        return
-    command = cli.commands[name]
-    with command.make_context(name, arguments, parent=click.get_current_context().find_root()) as context:
-        if name == "deploy":
-            context.params |= {"dry_run": typed["dry_run"], "verbose": typed["verbose"]}
-            if context.params["name"] == typed["name"]:  # the others are Compose's other services
-                context.params["build_args"] = _with_private_values(context.params["build_args"], typed)
-        command.invoke(context)
-
-
-def _trial_arguments(words: Sequence[str], typed: Mapping[str, Any]) -> dict[str, Any]:
-    """`words`: of a deploy. `try` prints and takes those after the model's name."""
-    printed = click.get_current_context().command.make_context("try", list(words[2:])).params
-    return printed | {
-        "arguments": printed["data"],  # it has no inputs, so these came after `--`
-        "data": typed["data"],
-        "params": typed["params"],
-        "build_args": _with_private_values(printed["build_args"], typed),
-    }
 
 
 def _with_private_values(build_args: Mapping[str, str | None], typed: Mapping[str, Any]) -> dict[str, str | None]:

@@ -32,7 +32,7 @@ from idunno.formats.comparison import fails_spot_check
 from idunno.formats.values import count_of
 from idunno.inputs.common.column_matching import column_spec, fold_name, is_text_name
 from idunno.inputs.common.fields import as_spelled_in
-from idunno.inputs.common.withheld import withheld_note
+from idunno.jobs.withheld import withheld_note
 from idunno.models.columns import listed
 from idunno.models.signature import COMPILED, IMAGE, declared_columns, takes_files
 

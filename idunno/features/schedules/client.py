@@ -27,8 +27,8 @@ from idunno.features.schedules.api import (
     ScheduleSpec,
 )
 from idunno.features.schedules.core.cron import step_note
-from idunno.inputs.common.withheld import withheld_note
 from idunno.jobs.datasets.pieces import options_of
+from idunno.jobs.withheld import withheld_note
 from idunno.scheduler.api.calls import GET_JOB, GetJob, JobInfo
 from idunno.wire.calls import A, Empty, Method, Q
 

@@ -13,7 +13,7 @@ import click
 
 from idunno.base.errors import IdunnoError, NotFound
 from idunno.cli.commands.predictions import given_input, output_lines
-from idunno.cli.common.command_offer import late_hint, offering_command
+from idunno.cli.common.command_offer import late_hint, offering_command, run_for_trial
 from idunno.cli.common.options import LOCAL, Section, command, repeated, split_at_separator
 from idunno.cli.common.project_options import PROJECT_HEADINGS, ProjectFlags, key_values, project_options
 from idunno.cli.common.running import can_ask, note, result, seconds_since, usage, work
@@ -46,7 +46,7 @@ POLL_S: Final = 0.05
 )
 @project_options
 @param_option
-@offering_command
+@offering_command(run_for_trial)
 def try_(
     path: str,
     data: tuple[str, ...],

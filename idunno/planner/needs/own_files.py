@@ -21,7 +21,8 @@ _WRITES: Final = (
     r".*\.(save(_(model|index|weights|npz|file))?|write_(text|bytes|csv|parquet))"
     r"|.*\.to_(csv|pickle|parquet|json|excel|feather)|numpy\.save\w+|(.*\.)?joblib\.dump"
 )
-_TAKES_PATH_SECOND: Final = r"(.*\.)?joblib\.dump|torch\.save|safetensors\..*\.save_file|pandas\.to_pickle"
+_RENAMES: Final = r"os\.(replace|rename)|shutil\.move"
+_TAKES_PATH_SECOND: Final = rf"(.*\.)?joblib\.dump|torch\.save|safetensors\..*\.save_file|pandas\.to_pickle|{_RENAMES}"
 _READS: Final = (
     r".*\.(load(txt|_(model|index|weights|npz|file))?|read_(text|bytes|csv|pickle|parquet|json|excel|feather))"
 )
@@ -43,7 +44,8 @@ class Written(NamedTuple):
 def own_files(code: Code) -> Iterator[Written]:
     """A folder that the app lists or serves, and a file that a later request or start reads."""
     opens = code.calls(f"{_OPENS}|{_OPENS_ITSELF}")
-    writes = [call for call in opens if re.search("[wax+]", _mode(code, call))] + code.calls(_WRITES)
+    writes = [call for call in opens if re.search("[wax+]", _mode(code, call))]
+    writes += [*code.calls(_WRITES), *_renames(code)]
     if not (writes := [call for call in writes if not code.runs_at_start(call.node)]):
         return
     reads = [call for call in opens if not re.search("[wax]", _mode(code, call))] + code.calls(_READS)
@@ -61,6 +63,12 @@ def own_files(code: Code) -> Iterator[Written]:
             replacing = [call.node for call in its_writes if not re.search("[a+]", _mode(code, call))]
             if changes and any(call_paths.may_precede(call.node, replacing) for call in readers[path]):
                 yield Written(kept, changes[0].file)
+
+
+def _renames(code: Code) -> list[Call]:
+    """A careful app writes a new file, and renames it. A string's `replace` has two arguments."""
+    of_paths = [call for call in code.calls(r".*\.(replace|rename)") if len(call.node.args) == 1]
+    return [*code.calls(_RENAMES), *of_paths]
 
 
 def _is_file_name(code: Code, path: str, writes: list[Call]) -> bool:

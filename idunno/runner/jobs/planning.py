@@ -12,10 +12,10 @@ from msgspec.structs import replace
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import NOTE_CHARACTERS_MAX, one_line
 from idunno.inputs.common.rows import CELLS_AT_ONCE, HEAD_ROWS, Budget, Chunk, Reader
-from idunno.inputs.common.withheld import withheld_note
 from idunno.inputs.formats import has_index
 from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.ipc.control import EDGE_BYTES, Count, RowCount, Survey, Surveyed
+from idunno.jobs.withheld import withheld_note
 from idunno.models import options, parameters, plans
 from idunno.models.batching import Mode, Reason
 from idunno.models.hosted.web import NO_ROUTE, WEB

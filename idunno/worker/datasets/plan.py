@@ -17,7 +17,6 @@ from idunno.coordinator.state_machine.schema.dataset_commands import PlanDataset
 from idunno.coordinator.state_machine.schema.names import manifest_file, splits_file
 from idunno.coordinator.state_machine.schema.records import Attempt
 from idunno.coordinator.state_machine.state.attempts import are_used_up
-from idunno.inputs.common.withheld import withheld_note
 from idunno.jobs.datasets import manifest as manifests
 from idunno.jobs.datasets import outcome
 from idunno.jobs.datasets.guard import ELSEWHERE, Guard
@@ -30,6 +29,7 @@ from idunno.jobs.datasets.reuse import Earlier
 from idunno.jobs.datasets.spec import DatasetNote
 from idunno.jobs.datasets.stored_plan import StoredPlan, pages_of
 from idunno.jobs.store import Entry
+from idunno.jobs.withheld import withheld_note
 from idunno.models.columns import listed
 from idunno.worker.datasets.commit import check_gone
 from idunno.worker.datasets.conditions import overwrite_warning

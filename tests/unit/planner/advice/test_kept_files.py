@@ -125,6 +125,8 @@ ROUTE = "@app.post('/')\ndef add(x):\n"
         ("a.pkl.gz", "gzip.open(P)", "gzip.open(P, mode='wb')"),
         ("a.bin", "Path(P).open('rb')", "Path(P).open('wb')"),
         ("a.bin", "Path(P).read_bytes()", "Path(P).write_bytes(x)"),
+        ("a.bin", "open(P, 'rb')", "os.replace('new.bin', P)"),
+        ("a.bin", "open(P, 'rb')", "Path('new.bin').replace(P)"),
         ("model.joblib", "joblib.load(P)", "joblib.dump(x, P)"),
         ("faces.pt", "torch.load(P)", "torch.save(x, f=P)"),
         ("faces.npy", "np.load(P)", "np.save('faces', x)"),

@@ -8,8 +8,9 @@ import click
 import pytest
 from msgspec.structs import fields
 
+from idunno.cli.commands import deploy
 from idunno.cli.common import command_offer
-from idunno.cli.common.command_offer import offering_command
+from idunno.cli.common.command_offer import offering_command, run_for_trial
 from idunno.cli.common.project_options import project_of
 from idunno.cli.common.running import note, run
 from idunno.cli.root import cli
@@ -18,7 +19,7 @@ from idunno.client.deploy.request import DeployRequest
 from idunno.models.findings import Finding, Gain, Kind, Remedy
 from idunno.planner.advice.attempts import plan_attempt
 from tests.containers.engine import write_files
-from tests.unit.planner.advice.support import APP, IMAGE, _without_a_cluster  # noqa: F401
+from tests.unit.planner.advice.support import APP, IMAGE, SERVER, _without_a_cluster, readme  # noqa: F401
 
 REMEDIES = {
     "container": Gain.PROGRAMS,
@@ -58,8 +59,8 @@ def ran(monkeypatch):
 
     calls = Calls()
     monkeypatch.setattr(cli.commands["config"], "callback", recorder("config"))
-    for name in ("deploy", "try"):
-        monkeypatch.setattr(cli.commands[name], "callback", offering_command(recorder(name)))
+    for name, run_printed in (("deploy", deploy.run_printed), ("try", run_for_trial)):
+        monkeypatch.setattr(cli.commands[name], "callback", offering_command(run_printed)(recorder(name)))
     monkeypatch.setattr(command_offer, "can_ask", lambda: True)
     monkeypatch.setattr(click, "confirm", lambda *_, **__: True)
     return calls
@@ -116,3 +117,12 @@ def test_a_private_build_argument_is_passed_on_but_not_printed(ran, capsys):
     assert run(["deploy", "demo", ".", "--container", "--build-arg", "HF_TOKEN=hunter2"], cli) == 0
     assert ran[1][1]["build_args"] == {"HF_TOKEN": "hunter2"}
     assert "hunter2" not in capsys.readouterr().err
+
+
+def test_the_arguments_of_a_readmes_container_reach_a_deploy_and_a_trial(ran):
+    write_files(Path(), SERVER | readme("docker build -t polyglot .\ndocker run polyglot --threads 2"))
+    for words in (["deploy", "demo", "."], ["try", ".", "hello"]):
+        ran.clear()
+        assert run([*words, "--container"], cli) == 0
+        assert ran[1][1]["arguments"] == ("--threads", "2")
+    assert ran[1][1]["data"] == ("hello",)

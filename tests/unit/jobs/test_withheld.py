@@ -6,7 +6,7 @@ import pytest
 
 from idunno.client.engines.predictor import Predictor
 from idunno.client.engines.requests import Plan
-from idunno.inputs.common.withheld import withheld_note
+from idunno.jobs.withheld import withheld_note
 from idunno.models.openai import CHAT
 from idunno.models.options import Options
 from idunno.models.signature import DATETIME, JSON, TEXT, Column, Parameter, Signature, TensorSpec

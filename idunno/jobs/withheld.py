@@ -6,12 +6,10 @@ declares none may answer differently without the column, and no error shows that
 
 from __future__ import annotations
 
-from idunno.inputs.common.column_matching import column_spec, fold_name
-from idunno.inputs.common.fields import fields_of
 from idunno.models.columns import listed
 from idunno.models.openai import GENERATING
 from idunno.models.options import Options
-from idunno.models.signature import Signature, declared_columns, takes_frame, takes_media, takes_raw
+from idunno.models.signature import TEXT, Signature, declared_columns, row_size, takes_frame, takes_media, takes_raw
 
 
 def withheld_note(signature: Signature, chosen: Options, *, keep_all: str = "--keep-all") -> str:
@@ -36,8 +34,8 @@ def _withheld(signature: Signature, chosen: Options) -> list[str]:
         return [name for name in chosen.keep if name in {one.name for one in signature.parameters}]
     if not _takes_any_columns(signature):
         return []
-    declared = {fold_name(str(column.name)) for column in declared_columns(signature)}
-    return [name for name in chosen.keep if fold_name(name) not in declared]
+    declared = {column.name for column in declared_columns(signature)}
+    return [name for name in chosen.keep if name not in declared]
 
 
 def _is_chat(signature: Signature) -> bool:
@@ -46,7 +44,10 @@ def _is_chat(signature: Signature) -> bool:
 
 def _takes_any_columns(signature: Signature) -> bool:
     """A DataFrame's schema does not count, since it may have only the dates."""
-    want = column_spec(signature)
-    is_named = bool(want.names or fields_of(signature)) or len(want.inputs) > 1
-    is_one_value = want.is_one_text or want.is_nested or takes_media(signature)
-    return not is_named and not is_one_value
+    spec, *others = signature.inputs
+    has_fields = spec.meaning == "values" and declared_columns(signature)
+    if others or spec.columns or has_fields or takes_media(signature):
+        return False
+    is_one_text = spec.type == TEXT and row_size(spec) in (1, None)
+    is_sequence = None in spec.row_shape and len(spec.row_shape) > 1
+    return not (is_one_text or is_sequence)
