@@ -95,7 +95,7 @@ class CallPaths:
                     return True
                 if (name := dotted(call.func).rpartition(".")[2]) not in seen and call not in self._of_libraries:
                     seen.add(name)
-                    pending += (one for function in self._functions[name] for one in function.body)
+                    pending += (one for function in self._functions[name] for one in _until_return(function))
         return False
 
     def _statements_before(self, node: ast.AST) -> Iterator[ast.stmt]:
@@ -158,6 +158,14 @@ class CallPaths:
 def _is_entry_point(function: ast.FunctionDef | ast.AsyncFunctionDef) -> bool:
     is_decorated = any(dotted(one) not in _PLAIN_DECORATORS for one in function.decorator_list)
     return is_decorated or bool(_CALLED_BY_SERVERS.fullmatch(function.name))
+
+
+def _until_return(function: ast.FunctionDef | ast.AsyncFunctionDef) -> Iterator[ast.stmt]:
+    """Its statements, up to the first that may return."""
+    for statement in function.body:
+        yield statement
+        if any(isinstance(node, ast.Return) for node in walk(statement)):
+            return
 
 
 def _sure_calls(node: ast.AST) -> Iterator[ast.Call]:

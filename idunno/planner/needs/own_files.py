@@ -60,7 +60,7 @@ def own_files(code: Code) -> Iterator[Written]:
         elif kept and path in readers and _is_file_name(code, path, its_writes):
             is_table = path.endswith(tables) and UNKNOWN not in path
             changes = [call for call in its_writes if is_table or call_paths.may_change(call.node, path)]
-            replacing = [call.node for call in its_writes if not re.search("[a+]", _mode(code, call))]
+            replacing = [call.node for call in its_writes if not re.search("[ax+]", _mode(code, call))]
             if changes and any(call_paths.may_precede(call.node, replacing) for call in readers[path]):
                 yield Written(kept, changes[0].file)
 

@@ -159,6 +159,7 @@ HELPERS = f"def save(x): {SAVE}\ndef load(): return {LOAD}\n"
             ["a.pkl"],
         ),
         (f"def get(u): joblib.load(f'users/{{u}}.pkl')\n{ROUTE} joblib.dump(x, f'users/{{x}}.pkl')", ["users/"]),
+        (f"{HELPERS}def ensure():\n if ready(): return\n save([])\n{ROUTE} ensure()\n save([*load(), x])", ["a.pkl"]),
         (f"{HELPERS}{ROUTE} save(x)\n if x: load()", []),
         (f"{HELPERS}def train(x): save(x)\n{ROUTE} load()", []),
         (f"{HELPERS}{ROUTE} if not os.path.exists('a.pkl'): save(x)\n load()", []),

@@ -120,9 +120,9 @@ def test_a_private_build_argument_is_passed_on_but_not_printed(ran, capsys):
 
 
 def test_the_arguments_of_a_readmes_container_reach_a_deploy_and_a_trial(ran):
-    write_files(Path(), SERVER | readme("docker build -t polyglot .\ndocker run polyglot --threads 2"))
+    write_files(Path(), SERVER | readme("docker build -t polyglot .\ndocker run -p 8000:8000 polyglot --threads 2"))
     for words in (["deploy", "demo", "."], ["try", ".", "hello"]):
         ran.clear()
-        assert run([*words, "--container"], cli) == 0
+        assert run(words, cli) == 0
         assert ran[1][1]["arguments"] == ("--threads", "2")
     assert ran[1][1]["data"] == ("hello",)
