@@ -2,7 +2,6 @@
 
 Rule 1: what runs is parsed from the printed lines, so the two cannot differ. Only what is never
         printed is added: a trial's request, and the values of private build arguments.
-Rule 2: a dry run changes nothing, so it only plans the printed deploys.
 """
 
 from __future__ import annotations
@@ -53,7 +52,7 @@ def _run_and_offer(command: Command, typed: Mapping[str, Any], run_printed: RunP
         status = report_failure(error, [], "")
     finally:
         HINTS.reset(token)
-    if _has_offer(hints, typed) and _agrees(_prompt(hints[-1], typed)):
+    if _has_offer(hints, typed) and _agrees(hints[-1]):
         context.meta[_HAS_OFFERED] = True
         for words in _commands_in(hints[-1].offered_lines):
             run_printed(words, typed)
@@ -104,12 +103,8 @@ def _has_offer(hints: Sequence[Hint], typed: Mapping[str, Any]) -> bool:
     return may_ask and bool(hints and hints[-1].offered_lines)
 
 
-def _prompt(hint: Hint, typed: Mapping[str, Any]) -> str:
-    which = "the container's command" if hint.has_alternatives else "that"
-    return f"Run {which} now, as a dry run?" if typed.get("dry_run") else f"Run {which} now?"
-
-
-def _agrees(prompt: str) -> bool:
+def _agrees(hint: Hint) -> bool:
+    prompt = "Run the container's command now?" if hint.has_alternatives else "Run that now?"
     try:
         return click.confirm(prompt, err=True)
     except click.Abort:  # the deploy is over, so its status stands

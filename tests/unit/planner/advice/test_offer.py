@@ -8,6 +8,7 @@ import click
 import pytest
 from msgspec.structs import fields
 
+from idunno.base.errors import InvalidArgument
 from idunno.cli.commands import deploy
 from idunno.cli.common import command_offer
 from idunno.cli.common.command_offer import offering_command, run_for_trial
@@ -18,6 +19,7 @@ from idunno.client.deploy.hint import HINTS, Hint
 from idunno.client.deploy.request import DeployRequest
 from idunno.models.findings import Finding, Gain, Kind, Remedy
 from idunno.planner.advice.attempts import plan_attempt
+from idunno.planner.runs.options import ProjectOptions
 from tests.containers.engine import write_files
 from tests.unit.planner.advice.support import APP, IMAGE, SERVER, _without_a_cluster, readme  # noqa: F401
 
@@ -126,3 +128,14 @@ def test_the_arguments_of_a_readmes_container_reach_a_deploy_and_a_trial(ran):
         assert run(words, cli) == 0
         assert ran[1][1]["arguments"] == ("--threads", "2")
     assert ran[1][1]["data"] == ("hello",)
+
+
+def test_the_offer_is_for_the_container_where_commands_for_the_sandbox_follow():
+    apps = {f"{name}/app.py": APP["app.py"] for name in ("one", "two")}
+    write_files(Path(), apps | {"Dockerfile": "FROM python:3.11\nCOPY . .\nEXPOSE 80\nCMD ./serve\n"})
+    with pytest.raises(InvalidArgument) as refused:
+        plan_attempt(ProjectOptions(model="demo", path="."))
+    hint = Hint(DeployRequest("demo", "."))
+    hint.add_to(refused.value)
+    first, *others = (line for line in str(refused.value).splitlines() if line.startswith("  idunno "))
+    assert (hint.offered_lines, hint.has_alternatives, len(others)) == ([first], True, 2)
