@@ -12,9 +12,6 @@ from idunno.cli.common.running import agree, can_ask, note, work
 KEEP_OWNER: Final[Callable[[Any], Any]] = click.option(
     "--keep-owner", is_flag=True, help="As an admin, leave another user's model to its owner."
 )
-YES: Final[Callable[[Any], Any]] = click.option(
-    "--yes", is_flag=True, help="Do not ask before taking over another user's model."
-)
 
 
 def ask_before_taking(model: str) -> None:

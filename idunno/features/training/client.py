@@ -13,6 +13,7 @@ from idunno.base.errors import Cancelled, DeadlineExceeded, IdunnoError, Invalid
 from idunno.base.ids import begun_by, check_label
 from idunno.client.connection.base import TRANSFER_S, Base, new_request
 from idunno.client.serving.model_files import discard_model, displaced_owner, new_owner_in_words, put_model
+from idunno.client.serving.stored import serving_version
 from idunno.features.config.client import config_for_deploy
 from idunno.features.training.api import (
     CANCEL_TRAINING,
@@ -30,6 +31,7 @@ from idunno.features.training.api import (
 )
 from idunno.features.training.core import Lines
 from idunno.models import requirements as requirements_txt
+from idunno.models.hosted.web import WEB
 from idunno.scheduler.api.calls import JOB_ID_CHARS
 
 if TYPE_CHECKING:
@@ -61,7 +63,8 @@ class Trainings(Base):
         must write a file or folder called `model`. `requirements` is the path of its
         requirements.txt, and `time_limit_s` stops it after that long (0: no limit). `sent(done,
         total)` is called with the bytes uploaded. With `wait`, this then calls `follow_training`
-        with `lines`. `keep_owner` is as in `deploy`. Raises InvalidArgument, OSError.
+        with `lines`. `keep_owner` is as in `deploy`. If `model` is a web app, the trained model
+        replaces it, and a warning names the way back. Raises InvalidArgument, OSError.
 
         >>> await cluster.train("iris", "train.py", requirements="needs.txt", data="iris.csv")
         """
@@ -74,6 +77,14 @@ class Trainings(Base):
         if keep_owner:
             await self._check_upgraded(7, "keeping a model's owner")
         await config_for_deploy(self, model)  # a stopped name is refused before the upload
+        if version := await app_version(self, model):
+            log.warning(
+                "warning: the trained model will replace the web app %s, whose pages then stop answering; "
+                "`idunno rollback %s --to %d` brings the app back",
+                model,
+                model,
+                version,
+            )
         training, owner = PREFIX + new_request(), await displaced_owner(self, model)
         files = await put_model(self, model, training, FoundModel("", given), deadline, sent)
         try:
@@ -145,6 +156,14 @@ class Trainings(Base):
         known = [one.training.removeprefix(PREFIX) for one in await self.trainings()]
         found = begun_by(training.removeprefix(PREFIX), known, "training")
         return training if found is None else PREFIX + found
+
+
+async def app_version(client: Base, model: str) -> int:
+    """The version of the web app that a training of this name would replace; 0: there is none."""
+    serving = await serving_version(client, model)
+    if serving is None or serving.runtime != WEB or serving.has_failed_to_start:
+        return 0
+    return serving.settings.version
 
 
 def _given(script: Path, requirements: Path | None, data: list[Path]) -> list[ModelFile]:
