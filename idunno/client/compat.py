@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
@@ -15,6 +15,7 @@ from idunno.base.errors import IdunnoError, Incompatible, TooLarge
 from idunno.client.connection.base import Base, Deadline
 from idunno.client.connection.session import Session
 from idunno.coordinator.api import OWNED, STATUS, UPGRADE_CHECK, ByUser, Member, Owned, Status, Upgrade, UpgradeResponse
+from idunno.features.config.client import config_of
 from idunno.features.doctor.api import Finding
 from idunno.features.doctor.core.versions import of_versions
 from idunno.features.locations.api import LOCATIONS, LocationList
@@ -22,6 +23,7 @@ from idunno.features.owners.api import DEPARTURE, Departure
 from idunno.features.schedules.api import SCHEDULES, ScheduleList
 from idunno.jobs.pipeline import Pipeline
 from idunno.models import findings, requirements
+from idunno.models.hosted.web import WEB
 from idunno.models.requirements.install_options import OPTIONS_SINCE
 from idunno.models.requirements.lines import name_of
 from idunno.scheduler.api.applications import (
@@ -32,7 +34,7 @@ from idunno.scheduler.api.applications import (
     ListApplications,
     StoredModel,
 )
-from idunno.scheduler.api.calls import ByModel
+from idunno.scheduler.api.calls import ByModel, ModelInfo
 from idunno.wire.calls import Empty
 
 if TYPE_CHECKING:
@@ -92,6 +94,15 @@ async def owned_by(client: Base, user: str) -> Owned | None:
 async def check_undeploy(client: Base, model: str) -> None:
     with suppress(Incompatible):  # the node checks only the undeploy itself
         await client._call(CHECK_UNDEPLOY, ByModel(model))
+
+
+async def linked_from(client: Base, stored: StoredModel, models: Iterable[ModelInfo]) -> list[str]:
+    """The names with a link to the model. A node of 0.7.0 does not tell them, but has the settings
+    of each web app."""
+    if stored.linked_from is not None:
+        return stored.linked_from
+    apps = [info.model for info in models if info.runtime == WEB]
+    return [app for app in apps if stored.settings.model in (await config_of(client, app)).targets]
 
 
 def unsettled_in(why: str) -> list[str]:

@@ -20,3 +20,9 @@ def why_closed(machine: MachineState, caller: str, target: str) -> str:
             f"`idunno config {caller} --link {link}` accepts the deployment of {serving.owner}"
         )
     return ""
+
+
+def linked_from(machine: MachineState, target: str) -> list[str]:
+    """The names whose links lead to `target`, sorted."""
+    callers = (one.model for one in machine.configs.calling(target))
+    return sorted(caller for caller in callers if not why_closed(machine, caller, target))

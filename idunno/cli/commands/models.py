@@ -80,7 +80,9 @@ def start(name: str | None) -> None:
 
 @command("undeploy", section=Section.MODELS, brief="delete a model", example="idunno undeploy digits")
 @click.argument("name", type=MODEL)
-@click.option("--if-unused", is_flag=True, help="Refuse if an application, a stream or a schedule calls the model.")
+@click.option(
+    "--if-unused", is_flag=True, help="Refuse if an application, a stream, a schedule or a link calls the model."
+)
 @click.option("--delete-volume", is_flag=True, help="Also delete its volume, with all files and copies.")
 @click.option("--dry-run", is_flag=True, help="Only show what would be deleted, and what would break.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
@@ -88,8 +90,8 @@ def undeploy(name: str, if_unused: bool, delete_volume: bool, dry_run: bool, yes
     """Stop serving the model NAME, and delete all its versions, its settings, its accuracy and its
     drift references. They do not go to the trash.
 
-    Applications, streams and schedules that call it break. On a terminal, this asks first. In a
-    script, or with --yes, a model with a volume needs --delete-volume.
+    Applications, streams, schedules and links that call it break. On a terminal, this asks first.
+    In a script, or with --yes, a model with a volume needs --delete-volume.
     """
     from idunno.client.deploy.removals import VOLUME, deleted_in_words, has_only_settings, users_in_words
 

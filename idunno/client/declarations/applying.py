@@ -7,7 +7,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -16,6 +16,7 @@ import msgspec
 
 from idunno.base.errors import Conflict, InvalidArgument, NotFound
 from idunno.base.ids import APPLICATION_PREFIX, application_named
+from idunno.client.connection.base import log
 from idunno.client.declarations import cluster_file
 from idunno.client.declarations.cluster_file import ClusterFile
 from idunno.client.declarations.configs import config_step, split_off_sleep
@@ -30,12 +31,14 @@ from idunno.features.config.client import config_of
 from idunno.features.streams.api import STREAMS, StreamSpec
 from idunno.features.streams.core.specs import check_beside
 from idunno.features.volumes.client import volumes_of
+from idunno.models.hosted.links import reached_from
 from idunno.scheduler.api.applications import (
     STORED_MODEL,
     Application,
     ByVersion,
     StoredModel,
 )
+from idunno.scheduler.api.calls import ModelInfo
 from idunno.wire.calls import Empty
 
 if TYPE_CHECKING:
@@ -86,6 +89,7 @@ async def steps_to(
         steps += (*sleep, *around.after)
     # A name with only settings is not pruned, but nothing can call it.
     named |= file.models.keys()
+    links = {name: entry.config.targets for name, entry in file.models.items() if entry.config is not None}
     served = {name: entry for name, entry in file.models.items() if entry.path or name in deployed}
     file = msgspec.structs.replace(file, models=served)
     renewed = {step.change.name for step in steps if step.change.kind == "model"}
@@ -114,8 +118,22 @@ async def steps_to(
                 steps.append(Step(Change("remove", "application", name), partial(cluster.remove_application, name)))
             else:
                 named |= {variant.model for variant in there[name].variants()}
+        named |= await _linked_names(cluster, links, deployed, named, me)
         steps += await _undeploy_steps(cluster, deployed, named, me)
     return steps
+
+
+async def _linked_names(
+    cluster: Client, declared: Mapping[str, list[str]], deployed: Mapping[str, ModelInfo], kept: set[str], me: str
+) -> set[str]:
+    """The names to which links will lead from the deployments that pruning leaves. `declared`: the
+    targets of the names whose settings the file replaces."""
+    targets = dict(declared)
+    owners = {name: info.owner for name, info in deployed.items()} | await claimed_names(cluster, deployed)
+    for name in owners.keys() - targets.keys():
+        targets[name] = (await config_of(cluster, name)).targets
+    staying = kept | {name for name, owner in owners.items() if owner != me}
+    return set(reached_from(staying, lambda name: targets.get(name, ())))
 
 
 async def _undeploy_steps(cluster: Client, deployed: Collection[str], kept: set[str], me: str) -> list[Step]:
@@ -133,11 +151,18 @@ async def _undeploy_steps(cluster: Client, deployed: Collection[str], kept: set[
     for name, owner in (await claimed_names(cluster, deployed)).items():
         if owner == me and name not in kept:
             planned.append(removals.of_settings(name))
-    steps = []
+    steps, pruned = [], {removal.model for removal in planned}
     for removal in planned:
-        undeploy = partial(cluster.undeploy, removal.model, if_unused=True)  # somebody may use it by then
+        undeploy = partial(_prune, cluster, removal.model, pruned)
         steps.append(Step(Change("remove", "model", removal.model, removals.deleted_in_words(removal)), undeploy))
     return steps
+
+
+async def _prune(cluster: Client, model: str, pruned: set[str]) -> None:
+    """Raises Conflict if somebody uses the model by now. A link from a pruned name is no use."""
+    removal = await cluster.undeploy(model, dry_run=True)
+    removals.check_unused(msgspec.structs.replace(removal, links=sorted(set(removal.links) - pruned)))
+    await cluster.undeploy(model, told=log.info)
 
 
 async def _tracking_step(

@@ -6,7 +6,6 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from idunno.base.errors import (
-    Conflict,
     InvalidArgument,
     NotFound,
 )
@@ -394,19 +393,17 @@ class Models(Base):
     ) -> Removal:
         """Delete a model with its versions and settings, and return what goes and what breaks.
 
-        Nothing goes to the trash. With `if_unused`, raises Conflict if an application, a stream or
-        a schedule that you can see calls the model. With `dry_run`, nothing changes. `told` is
-        called with a summary, which by default is logged if something breaks. A model with a volume
-        is refused without `delete_volume`. Raises NotFound, PermissionDenied, Conflict.
+        Nothing goes to the trash. With `if_unused`, raises Conflict if an application, a stream, a
+        link or a schedule that you can see calls the model. With `dry_run`, nothing changes. `told`
+        is called with a summary, which by default is logged if something breaks. A model with a
+        volume is refused without `delete_volume`. Raises NotFound, PermissionDenied, Conflict.
 
         >>> (await cluster.undeploy("digits")).applications
         """
         removal = await self._removal(model)
         users = removals.users_in_words(removal)
-        if if_unused and users:
-            raise Conflict(
-                f"{model} is used by {users}, so it stays: see `idunno app ls`, `stream ls` and `schedule ls`"
-            )
+        if if_unused:
+            removals.check_unused(removal)
         if not dry_run:
             delete_volume = delete_volume and removals.VOLUME in removal.also_deleted
             await self._change_routes(UNDEPLOY, UndeployModel(model, new_request(), delete_volume))
@@ -425,9 +422,12 @@ class Models(Base):
             return removals.of_settings(model)
         applications = [one.name for one in await applications_calling(self, model)]
         streams = (await self._call(STREAMS, Empty())).streams
-        schedules, models = (await compat.schedules(self)).schedules, {info.model for info in await self.models()}
+        schedules, models = (await compat.schedules(self)).schedules, {one.model: one for one in await self.models()}
         has_volume = bool(await volumes_of(self, model))
-        return removals.removal_of(stored, name.config, applications, streams, schedules, models, has_volume=has_volume)
+        links = await compat.linked_from(self, stored, models.values())
+        return removals.removal_of(
+            stored, name.config, applications, streams, schedules, models, has_volume=has_volume, links=links
+        )
 
     async def models(self, *, own: bool = False) -> list[ModelInfo]:
         """List the models, sorted by name.

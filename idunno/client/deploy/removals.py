@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Sequence
 from typing import Final
 
+from idunno.base.errors import Conflict
 from idunno.base.ids import application_named
 from idunno.base.text import some_of
 from idunno.features.schedules.api import ScheduleSpec
@@ -34,8 +35,10 @@ def removal_of(
     models: Container[str] = (),
     *,
     has_volume: bool = False,
+    links: Sequence[str] = (),
 ) -> Removal:
-    """`applications`: those that name the model. `streams`, `schedules` and `models`: all."""
+    """`applications`: those that name the model. `streams`, `schedules` and `models`: all. `links`:
+    as in Removal."""
     model = stored.settings.model
     parts = {
         "accuracy": stored.is_tracked,
@@ -52,7 +55,7 @@ def removal_of(
         or application_named(schedule.dataset.model, models, applications) in applications
     ]
     also_deleted = [part for part, has in parts.items() if has]
-    return Removal(model, stored.versions, also_deleted, list(applications), callers, scheduled)
+    return Removal(model, stored.versions, also_deleted, list(applications), callers, scheduled, list(links))
 
 
 def deleted_in_words(removal: Removal) -> str:
@@ -65,8 +68,22 @@ def deleted_in_words(removal: Removal) -> str:
 
 def users_in_words(removal: Removal) -> str:
     """Empty if nothing uses the model."""
-    users = (("application", removal.applications), ("stream", removal.streams), ("schedule", removal.schedules))
+    users = (
+        ("application", removal.applications),
+        ("stream", removal.streams),
+        ("schedule", removal.schedules),
+        ("linked app", removal.links),
+    )
     return " and ".join(f"the {kind}{'s' * (len(names) > 1)} {some_of(names)}" for kind, names in users if names)
+
+
+def check_unused(removal: Removal) -> None:
+    """Raises Conflict."""
+    if users := users_in_words(removal):
+        where = (
+            f"`idunno config {removal.links[0]}`" if removal.links else "`idunno app ls`, `stream ls` and `schedule ls`"
+        )
+        raise Conflict(f"{removal.model} is used by {users}, so it stays: see {where}")
 
 
 def in_words(removal: Removal) -> str:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from idunno.base.text import sentence, some_of
 from idunno.coordinator.api import NO_QUORUM, Attention, Member, StatusResponse
+from idunno.coordinator.links import why_closed
 from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.job_targets import models_called
 from idunno.coordinator.state_machine.machine_state import MachineState
@@ -56,6 +57,7 @@ KINDS: Final = {
     "host-name": ("host names do not lead to their apps", "idunno config --help"),
     "keyless-access": ("machines serve others without a key", "idunno docs access"),
     "application": ("applications lack a model", "idunno app ls"),
+    "link": ("apps have links without a target", "idunno models"),
     "rollback": ("canaries were rolled back", "idunno models"),
     "drift": ("models have drifted", "idunno drift --help"),
     "stream": ("streams have problems", "idunno stream ls"),
@@ -163,6 +165,19 @@ def lacking_gpus(machine: MachineState) -> Iterator[Attention]:
             level = "soon" if live_replicas(replicas, record.version, machine.roster.present_nodes()) else "now"
             title = f"No GPU is free for {name}"
             yield Attention(level, title, sentence(why), "idunno members", model=name, kind="model-workers")
+
+
+def closed_links(machine: MachineState) -> Iterator[Attention]:
+    """The names with a link that leads nowhere. Only a version in a container uses its links."""
+    for settings in machine.configs.records():
+        name = settings.model
+        if reasons := list(filter(None, (why_closed(machine, name, one) for one in settings.config.targets))):
+            serving = machine.registry.find(name)
+            level = "now" if serving is not None and serving.needs.container else "soon"
+            why = sentence(f"calls through it fail: {'; '.join(reasons)}")
+            yield Attention(
+                level, f"A link of {name} has no target", why, f"idunno config {name}", model=name, kind="link"
+            )
 
 
 def refused_clone(node: str, address: str) -> Attention:

@@ -45,6 +45,7 @@ from idunno.node.members.known_members import MemberDirectory
 from idunno.node.services.attention import (
     BrokenApplication,
     UnreadyModel,
+    closed_links,
     except_of_stopped,
     lacking_gpus,
     lacking_workers,
@@ -271,6 +272,7 @@ class StatusService:
         reported = self._health.problems(leader_view.problems if leader_view else None)
         reported += [refused_clone(node, address) for node, address in self._clones().items()]
         reported += volume_problems(machine)
+        reported += closed_links(machine)
         reported += self._certificate_problems()
         reported += failing_targets(machine.secrets)
         schedules = list(self._schedules_for(actor))

@@ -221,6 +221,7 @@ class StoredModel(msgspec.Struct, frozen=True):
     container: str = ""  # as in Needs
     has_weaker_author: bool | None = None  # it is from someone who could not deploy it as the caller can
     has_failed_to_start: bool = False  # it has failed, and never served
+    linked_from: list[str] | None = None  # the names with an open link to the model; None up to 0.7.0
 
     @property
     def needs(self) -> Needs:
@@ -236,6 +237,7 @@ class Removal(msgspec.Struct, AsDataclass, frozen=True):
     applications: list[str]  # those that call the model
     streams: list[str]  # those that call it, or one of these applications
     schedules: list[str] = []  # those that run it; only admins see other users'
+    links: list[str] = []  # the deployments that have a link to it
 
 
 class ConfigureModel(msgspec.Struct, frozen=True):

@@ -8,6 +8,7 @@ from typing import TypeAlias
 import msgspec
 
 from idunno.base.errors import Conflict, NotFound
+from idunno.coordinator.links import linked_from
 from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine import permissions
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
@@ -145,6 +146,7 @@ class ApplicationCalls:
             access=record.access,
             replication=record.replication,
             has_failed_to_start=record.state == "failed" and record.before == NEVER_SERVED,
+            linked_from=linked_from(machine, model),
             history=_history(machine, serving),
             other_authors=_other_authors(machine, record, call.actor.name),
             has_weaker_author=has_weaker_author(machine, record, call.actor),

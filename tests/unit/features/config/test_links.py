@@ -3,7 +3,7 @@
 import pytest
 
 from idunno.base.errors import InvalidArgument, PermissionDenied
-from idunno.coordinator.links import why_closed
+from idunno.coordinator.links import linked_from, why_closed
 from idunno.coordinator.owners import always_reserved
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.team_commands import Share, Transfer
@@ -15,6 +15,7 @@ from idunno.models.hosted.access import NO_ACCESS
 from idunno.models.hosted.config import NO_CONFIG, ModelConfig, changed
 from idunno.models.hosted.link_advice import Advice, Caller, for_ports
 from idunno.models.hosted.links import links_setting
+from idunno.node.services.attention import closed_links
 from idunno.planner.advice.attempts import Attempt
 from idunno.planner.advice.whole_command import completed
 from idunno.planner.runs.options import ProjectOptions
@@ -79,6 +80,21 @@ def test_a_stranger_gets_no_calls_until_the_link_is_set_again(world):
     assert "`idunno config page --link m:8000`" in why_closed(world.machine, "page", "m")
     world.do(LINK)
     assert not why_closed(world.machine, "page", "m")
+
+
+def test_an_open_link_is_a_use_of_its_target_and_any_other_a_problem(world):
+    def state():
+        return linked_from(world.machine, "m"), [(one.kind, one.model) for one in closed_links(world.machine)]
+
+    used, broken = (["page"], []), ([], [("link", "page")])
+    world.do(LINK)
+    assert state() == broken
+    deploy(world, NO_ACCESS, ALICE)
+    assert state() == used
+    world.do(c.Undeploy("m"), ROOT)
+    assert state() == broken
+    deploy(world, NO_ACCESS, BOB)
+    assert state() == broken
 
 
 def test_a_link_follows_a_transfer_but_not_a_released_user_name(world):
