@@ -35,7 +35,12 @@ def domain() -> None:
 
 @domain.command("set", example="idunno domain set ml.example.com --email ops@example.com")
 @click.argument("name", type=TEXT, metavar="DOMAIN")
-@click.option("--email", type=TEXT, metavar="ADDRESS", help="Order certificates by ACME, and accept the CA's terms.")
+@click.option(
+    "--email",
+    type=TEXT,
+    metavar="ADDRESS",
+    help="Order certificates by ACME, and accept the CA's terms. Let's Encrypt sends no expiry notices.",
+)
 @click.option("--acme-directory", type=TEXT, metavar="URL", help="Order from this CA instead of Let's Encrypt.")
 @click.option("--acme-ca", type=LOCAL, metavar="FILE", help="The root certificate that verifies that URL.")
 @click.option("--certificate", type=LOCAL, metavar="FILE", help="Use your own PEM chain, for DOMAIN and *.DOMAIN.")

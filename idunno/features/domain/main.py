@@ -54,7 +54,9 @@ class Refusal(Exception):
 
     def __init__(self, problem: dict[str, Any], status: int = 0, retry_after_s: int = 0) -> None:
         kind = str(problem.get("type", "protocol")).rpartition(":")[2][:40]
-        self.kind = "unavailable" if status >= 500 else "rateLimited" if status == 429 else kind
+        is_outage = status >= 500 or kind == "serverInternal"  # a failed validation has no status of its own
+        self.status = status
+        self.kind = "unavailable" if is_outage else "rateLimited" if status == 429 else kind
         self.is_busy = self.kind in ("unavailable", "rateLimited")
         parts = [
             one.get(field) for one in (problem, *problem.get("subproblems", ())) for field in ("detail", "instance")
@@ -62,7 +64,7 @@ class Refusal(Exception):
         detail = "; ".join(filter(None, parts))[:2_000]
         # Let's Encrypt reads from replicas, which may not yet have what it has just written.
         is_lag = (status, kind) == (404, "malformed") or kind in ("accountDoesNotExist", "orderNotReady")
-        is_transient = is_lag or status >= 500 or retry_after_s > 0
+        is_transient = is_lag or is_outage or retry_after_s > 0
         self.failure = Failure(self.kind, detail, retry_after_s, is_transient)
 
 
@@ -184,11 +186,21 @@ class Session:
             challenge: Any = challenges.HTTP01.from_json(offer)
             _await_leader(Challenge(challenge.encode("token"), challenge.validation(self._key)))
             if offer["status"] == "pending":  # or else an earlier leader has asked already
-                self._post(offer["url"], {})
+                self._ask_for_validation(offer["url"])
             authorization = self._poll(url, self._post(url))
         if authorization["status"] != "valid":
             problem: Any = next((one["error"] for one in authorization["challenges"] if one.get("error")), {})
-            raise Refusal(problem if Refusal(problem).kind in VALIDATIONS else problem | {"type": "incorrectResponse"})
+            refusal = Refusal(problem)
+            if refusal.is_busy or refusal.kind in VALIDATIONS:
+                raise refusal
+            raise Refusal(problem | {"type": "incorrectResponse"})
+
+    def _ask_for_validation(self, url: str) -> None:
+        try:
+            self._post(url, {})
+        except Refusal as refusal:
+            if refusal.status != 409:  # it has begun, although Let's Encrypt still shows it as pending
+                raise
 
     def _poll(self, url: str, response: requests.Response, *unfinished: str) -> Any:
         """The order or authorization, once the CA has finished its work on it."""
