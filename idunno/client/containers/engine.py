@@ -107,9 +107,21 @@ class Engine:
         return None
 
     async def size(self, reference: str) -> int:
-        """The bytes of a local image, which Docker may count compressed; 0 if it does not say."""
+        """The bytes of a local image's archive, which may be compressed; 0 if it does not say."""
         answer = _answer(await _query(self.name, ("image", "inspect", reference), "{{.Size}}"))
-        return int(answer) if answer.isdecimal() else 0
+        size = int(answer) if answer.isdecimal() else 0
+        # Newer releases of Docker's containerd store count the layers both packed and unpacked, and
+        # export the packed ones. The history has only the unpacked sizes.
+        unpacked = await self._history_bytes(reference) if self.name == DOCKER else 0
+        return size - unpacked if size > unpacked else size
+
+    async def _history_bytes(self, reference: str) -> int:
+        """0 if Docker does not say."""
+        lines: list[str] = []
+        words = [self.name, "history", "--human=false", reference, "--format", _ANSWER + "{{.Size}}"]
+        await run_command(words, Deadline(None, QUERY_S), lines.append)
+        answers = (line.removeprefix(_ANSWER) for line in lines if line.startswith(_ANSWER))
+        return sum(int(answer) for answer in answers if answer.isdecimal())
 
     async def layer_folders(self, reference: str) -> list[Path]:
         """Where the overlay driver has the files of an image's layers. With another driver, the

@@ -57,6 +57,15 @@ async def test_the_first_engine_that_works_is_used_unless_one_is_chosen(install,
 
 
 @pytest.mark.real_time
+@pytest.mark.parametrize(
+    ("reported", "archive"), [(300, 300), (100, 100), (400, 100)], ids=["unpacked", "packed", "both"]
+)
+async def test_dockers_size_is_that_of_the_archive_whatever_its_store_counts(install, reported, archive):
+    install(docker=f'[ "$1" = history ] && printf "answer=%s\\n" 200 0 100 || echo answer={reported}')
+    assert await Engine("docker", "linux/amd64").size("image") == archive
+
+
+@pytest.mark.real_time
 async def test_a_failed_build_has_its_last_lines_without_passwords(install):
     install(podman='echo "$@"; echo https://me:hunter2@index/; printf "exec format error"; exit 1')
     with pytest.raises(InvalidArgument, match=r"(?s)--platform linux/amd64.*//\*\*\*@index.*qemu-user-static"):
