@@ -6,7 +6,7 @@ import shutil
 import tempfile
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import NamedTuple
 
@@ -126,7 +126,8 @@ class ImageMaker:
             )
         with self.progress.phase("exporting the image"):
             await save_new(engine, reference, archive, self.known, self.deadline(SILENCE_S + slow_transfer_s(size)))
-            return await in_thread(read_archive, archive, self.architecture, self.known)
+            image = await in_thread(read_archive, archive, self.architecture, self.known)
+        return replace(image, export=archive)
 
 
 def archive_fingerprint(plan: ContainerPlan, image: SavedImage) -> str:

@@ -50,7 +50,7 @@ async def upload_files(client: Base, plan: VersionPlan, deadline: Deadline, list
     if found.image is not None:
         from idunno.client.serving.image_files import ImageUpload  # other deploys need no reader of archives
 
-        parts.append(ImageUpload(client, model, request_id, found.image))
+        parts.append(ImageUpload(client, model, request_id, found.image, plan.needs))
     private: list[FileVersion] = []
     try:
         for part in parts:

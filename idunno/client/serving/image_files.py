@@ -3,25 +3,29 @@
 from __future__ import annotations
 
 import io
+import shutil
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import partial
 
 import msgspec
 
-from idunno.base.errors import IdunnoError
+from idunno.base.errors import IdunnoError, Incompatible
 from idunno.base.tasks import in_thread
 from idunno.client.connection.base import TRANSFER_S, Base, new_request
 from idunno.client.files.files import discard, put_file, read_file
 from idunno.client.files.transfer import Progress, Tally, several
 from idunno.coordinator.state_machine.schema.names import private_directory
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX
+from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.images.config import slow_transfer_s
 from idunno.models.images.image import KnownLayers, Layer, SavedImage
 from idunno.models.images.paths import LAYER_LIST_PATH, config_path, layer_path
+from idunno.models.images.room import ImageSizes
 from idunno.models.kinds import size_text
 from idunno.scheduler.api.applications import StoredModel
 from idunno.scheduler.api.calls import FileVersion
+from idunno.scheduler.api.containers import CHECK_IMAGE_ROOM, CheckImageRoom
 from idunno.sdfs.client.upload import Source
 from idunno.sdfs.core.api import REUSE, Reuse
 
@@ -51,8 +55,8 @@ class ImageUpload:
     """The upload of one deploy. Each deploy has files of its own, which share their blocks with
     earlier ones. So no undeploy or failed deploy can take a layer away from it."""
 
-    def __init__(self, client: Base, model: str, request: str, image: SavedImage) -> None:
-        self._client, self._image = client, image
+    def __init__(self, client: Base, model: str, request: str, image: SavedImage, needs: StatedNeeds) -> None:
+        self._client, self._model, self._image, self._needs = client, model, image, needs
         self._folder = f"{private_directory(model)}{request}/"
         self._layers = {self._folder + layer_path(layer.digest): layer for layer in image.layers}
         self._documents = {
@@ -61,13 +65,15 @@ class ImageUpload:
         }
 
     async def store(self, inform: Callable[[str], None], progress: Progress | None) -> list[FileVersion]:
-        """Send what this user has not stored yet. After an error, call `discard`."""
+        """Send what this user has not stored yet. Raises NoRoom before that, if the disks are too
+        small. After an error, call `discard`."""
         client = self._client
         reused = (await client._call(REUSE, Reuse(list(self._layers)))).files
         versions = {file.name: file.version for file in reused}
         reused_bytes = sum(file.size for file in reused)
         with self._image.open() as reader:
             sizes = {name: layer.size for name, layer in self._layers.items() if name not in versions}
+            await self._check_room(sum(sizes.values()), inform)
             inform(self._summary(sizes, reused_bytes))
             tally = Tally(progress, sum(sizes.values()))
             for name, size in sizes.items():
@@ -80,6 +86,17 @@ class ImageUpload:
 
     async def discard(self) -> None:
         await several((0, partial(discard, self._client, name)) for name in (*self._layers, *self._documents))
+
+    async def _check_room(self, sent_bytes: int, inform: Callable[[str], None]) -> None:
+        sizes = ImageSizes({layer.digest: layer.size for layer in self._image.layers}, sent_bytes)
+        if (export := self._image.export) is not None:
+            disk_bytes = (await in_thread(shutil.disk_usage, export)).total
+            export_bytes = (await in_thread(export.stat)).st_size
+            sizes = msgspec.structs.replace(sizes, export_bytes=export_bytes, export_disk_bytes=disk_bytes)
+        try:
+            await self._client._call(CHECK_IMAGE_ROOM, CheckImageRoom(self._model, self._needs, sizes))
+        except Incompatible:
+            inform("this node is of an earlier release, so the workers check their disks only after the upload")
 
     def _summary(self, sizes: dict[str, int], reused_bytes: int) -> str:
         new_bytes = sum(sizes.values())

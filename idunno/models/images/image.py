@@ -7,6 +7,7 @@ import tarfile
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Final, Protocol, TypeAlias
 
 import msgspec
@@ -56,6 +57,7 @@ class SavedImage:
     config_bytes: bytes = field(repr=False)
     layers: tuple[Layer, ...]  # each once, in the order in which they are read fastest
     open: Opener = field(repr=False)
+    export: Path | None = None  # its archive, if that is deleted after the upload
 
     @classmethod
     def of(cls, config_bytes: bytes, layers: Sequence[Layer], opener: Opener) -> SavedImage:

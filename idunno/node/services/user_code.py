@@ -21,6 +21,7 @@ from idunno.node.members.introduction import Introduction
 from idunno.node.services.container_support import ContainerCheck
 from idunno.node.services.container_survey import ContainerSurvey
 from idunno.node.services.held_volumes import HeldVolumes
+from idunno.node.services.image_room import ImageRoom
 from idunno.node.system.context import NodeContext
 from idunno.node.system.memory import Memory
 from idunno.sandbox.host.limits import Limits
@@ -95,6 +96,7 @@ class UserCode:
                 node, introduction, config.containers, _why_no_containers, lambda: sandboxes.podman.trial()
             )
             ContainerSurvey(node)
+            ImageRoom(node, sandboxes, lambda: self._images)
             bytes_max = parse_size("environments_disk", config.environments_disk)
             self.of_models = environments = Environments(
                 sandboxes,

@@ -1,4 +1,4 @@
-"""The request that a client sends before it builds an image."""
+"""The requests that a client sends before it builds an image, and before it uploads one."""
 
 from __future__ import annotations
 
@@ -8,7 +8,8 @@ import msgspec
 
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.replication import WorkerCounts
-from idunno.wire.calls import Method, Role
+from idunno.models.images.room import ImageSizes
+from idunno.wire.calls import Empty, Method, Role
 
 TRIALS_S: Final = 15.0
 """How long a request waits for the nodes to start a container, which takes about a second."""
@@ -29,4 +30,12 @@ class ContainerWorkers(msgspec.Struct, frozen=True):
     causes_outage: bool = False  # as in ModelInfo
 
 
+class CheckImageRoom(msgspec.Struct, frozen=True):
+    model: str
+    needs: StatedNeeds
+    image: ImageSizes
+
+
 CONTAINER_WORKERS: Final = Method("model.container-workers", AskWorkers, ContainerWorkers, Role.READER)
+CHECK_IMAGE_ROOM: Final = Method("model.check-image-room", CheckImageRoom, Empty, Role.READER)
+"""It fails with NoRoom if the upload or each worker's load would."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Container, Sequence
 from contextlib import asynccontextmanager
 from typing import Final
 
@@ -55,6 +55,20 @@ class Images:
         finally:
             self._held.remove(image.id)
             self._changed.set()
+
+    def digests(self) -> set[str]:
+        """Those of the layers that are here."""
+        return {layer.digest for layers in self._store.loaded.values() for layer in layers}
+
+    def removable_bytes(self, model: str, wanted: Container[str]) -> int:
+        """What the images that no host holds may free for a new version with the `wanted` layers.
+        On a GPU, the serving version may stop first, so its image counts too."""
+        serving = self._cluster.machine.registry.find(model)
+        replaced = {file.path for file in serving.files} if serving is not None and serving.needs.gpus else set()
+        staying = {image for image in self._held if config_path(image) not in replaced}
+        kept = {layer for image in staying for layer in self._store.loaded.get(image, ())}
+        layers = {layer for layers in self._store.loaded.values() for layer in layers}
+        return sum(layer.size for layer in layers - kept if layer.digest not in wanted)
 
     def models_changed(self) -> None:
         if self._unheld():
@@ -122,7 +136,7 @@ class Images:
     def _needed_bytes(self, image: VersionImage) -> int:
         fetched = sum(layer.size for layer in self._store.missing(image))
         unpacked = sum(layer.size for layer in self._store.to_unpack(image))
-        return fetched + PODMAN_COPIES * unpacked + DISK_RESERVE
+        return load_bytes(fetched, unpacked)
 
     async def _fetch_missing(self, image: VersionImage, on_step: Callable[[str], None]) -> None:
         layout, missing = self._store.layout, self._store.missing(image)
@@ -131,6 +145,11 @@ class Images:
             size = f" ({megabytes(layer.size)})" if layer.size >= 10**6 else ""
             on_step(f"fetching layer {number} of {len(missing)}{size}")
             await fetch_layer(self._files, image.files[layer], layer.digest, layout.blob(layer.digest))
+
+
+def load_bytes(fetched: int, unpacked: int) -> int:
+    """The free disk space that a load needs, from the bytes of the layers for its two steps."""
+    return fetched + PODMAN_COPIES * unpacked + DISK_RESERVE
 
 
 def _paths_in_use(machine: ClusterStateMachine) -> set[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -42,7 +43,8 @@ def test_a_cache_outlasts_versions_but_not_its_setting_or_deployment(machine):
     until(lambda: len(folders(machine, "app")) == 1, "the removal of one cache")
     assert call(machine, "app", SHELL, f"cat {WEIGHTS}/a").split() == ["1"]
     machine.idunno("undeploy", "app")
-    until(lambda: not list(machine.path(f"{CLUSTER}/n1/containers").rglob("a")), "the removal of its files")
+    root = machine.path(f"{CLUSTER}/n1/containers")  # `rglob` fails if a folder vanishes meanwhile
+    until(lambda: not any("a" in files for _, _, files in os.walk(root)), "the removal of its files")
 
 
 def test_a_full_cache_ends_its_writer_and_is_emptied(machine):
@@ -89,3 +91,14 @@ def test_a_node_that_was_down_removes_the_cache_of_an_earlier_deployment(engine,
         assert earlier.exists()
         machine.idunno("up")
         until(lambda: not earlier.exists(), "its removal", timeout_s=90)
+
+
+def test_an_image_that_the_disk_cannot_load_is_refused_before_its_upload(engine, tmp_path):
+    with gpu_machine(tmp_path, cards=1) as small:
+        small.as_user("mkdir", "-p", CLUSTER)
+        small.sudo("mount", "-t", "tmpfs", "-o", "size=900m,mode=777", "none", CLUSTER)
+        start_nodes(small, 1, cards_each=1)
+        save_app(engine, 1, small.files / "app.tar")
+        printed = deploy(small, "app", "--device", "gpu")
+        assert ("is not uploaded" in printed, "sending" in printed) == (True, False), printed
+        assert small.idunno("models") == []

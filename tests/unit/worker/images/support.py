@@ -37,6 +37,7 @@ class Worker:
     def __init__(self, directory: Path, podman: Podman) -> None:
         self.folder, self._podman = directory / "records", podman
         self.world = World.newest()
+        self.machine = self.world.machine
         self.fetched: list[bytes] = []  # only layers
         self._contents: dict[str, bytes] = {}
         self.restart()

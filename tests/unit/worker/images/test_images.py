@@ -96,6 +96,13 @@ async def test_concurrent_versions_fetch_each_layer_once(worker: Worker) -> None
     assert worker.fetched == [BASE, CODE, OTHER]
 
 
+async def test_only_layers_that_nothing_needs_count_as_room_for_a_new_image(worker: Worker) -> None:
+    await worker.load(version_of(BASE, OTHER))
+    async with worker.held(VERSION):
+        assert worker.images.digests() == {sha(BASE), sha(CODE), sha(OTHER)}
+        assert [worker.images.removable_bytes("app", wanted) for wanted in ([], [sha(OTHER)])] == [len(OTHER), 0]
+
+
 async def test_a_restart_keeps_only_the_images_of_versions_in_use(worker: Worker, podman: FakePodman) -> None:
     image = await worker.load(VERSION)
     await worker.load(version_of(OTHER))
