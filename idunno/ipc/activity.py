@@ -30,6 +30,7 @@ APP_LOOP: Final = _HELD_AT + 2
 """The flags of the two threads that begin work: batches and tasks, and web requests."""
 _LONG_WORK_AT: Final = _HELD_AT + 3
 _AWAITS_LINK_AT: Final = _HELD_AT + 4
+_UNOPENED_GPUS_AT: Final = _HELD_AT + 5
 HOLD_POLL_S: Final = 0.002
 """How often each side reads the other's flag during a hold."""
 _WEB_AT: Final = 32
@@ -173,6 +174,14 @@ class Activity:
     @property
     def has_mismatch(self) -> bool:
         return self._page[_MISMATCH_AT] != 0
+
+    def report_unopened_gpus(self, has_any: bool) -> None:
+        self._page[_UNOPENED_GPUS_AT] = has_any
+
+    @property
+    def has_unopened_gpus(self) -> bool:
+        """Whether its container has GPUs, and has opened none since its load."""
+        return self._page[_UNOPENED_GPUS_AT] != 0
 
     def report_path(self, symptom: Symptom | None) -> None:
         self._write_symptom(_OF_PATH_AT, symptom)

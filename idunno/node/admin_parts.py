@@ -11,6 +11,7 @@ from idunno.features.domain.service.handlers import DomainService
 from idunno.features.domain.service.hosts import DomainHosts
 from idunno.features.domain.service.listeners import ListenerSurvey
 from idunno.features.gpus.service.checks import GpuChecks
+from idunno.features.gpus.service.inventory import GpuInventory
 from idunno.features.gpus.service.meter import CardMeter
 from idunno.features.gpus.service.reports import GpuReports
 from idunno.features.health.service.exchange import HealthExchange, why_unhealthy
@@ -21,6 +22,7 @@ from idunno.features.notify.service.handlers import TargetService
 from idunno.features.notify.service.notifier import Notifier
 from idunno.features.owners.service import OwnerService
 from idunno.features.tracing.service.traces import TraceService
+from idunno.models.hosted.devices import Gpu
 from idunno.node.parts import Parts
 from idunno.node.services.backup import BackupService
 from idunno.node.services.clock import ClockService
@@ -68,6 +70,7 @@ class AdminParts(Parts):
         self.health = HealthExchange(self.context, report, self.slowdown)
         self.scheduler.applications.why_unhealthy = partial(why_unhealthy, self.context)
         self.card_meter = CardMeter(platform.discovered.usable)
+        self.gpu_inventory = GpuInventory(platform.discovered, platform.discover_gpus, self._offer_gpus)
         gpus = GpuReports(self.context, self.card_meter, self.agent.loader.memory)
         statuses = StatusService(
             self.context,
@@ -121,6 +124,11 @@ class AdminParts(Parts):
             },
         )
 
+    def _offer_gpus(self, gpus: tuple[Gpu, ...]) -> None:
+        self.card_meter.set_gpus(gpus)
+        self.agent.set_gpus(gpus)
+        self.introduction.report_devices(tuple(gpu.device for gpu in gpus))
+
     def _make_diagnosis(self) -> None:
         platform = self.platform
         self.traces = TraceService(
@@ -138,7 +146,7 @@ class AdminParts(Parts):
         if platform.sandboxes is not None:
             GpuChecks(
                 self.context,
-                platform.discovered,
+                self.gpu_inventory,
                 platform.spawn_runner,
                 platform.sandboxes,
                 containers=self.config.containers,

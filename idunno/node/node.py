@@ -162,6 +162,7 @@ class Node(AdminParts):
         await self.agent.start()
         self.agent.background.begin(self.proofs.check_for_ever(), "proofs of models")
         self.agent.background.begin(self.healer.check_for_ever(), "health of processes")
+        self.agent.background.begin(self.gpu_inventory.complete(), "discovery of GPUs")
         self.agent.background.begin(self.volume_moves.check_for_ever(), "moves of volumes")
         self.health.start(self._tasks_of("health"), None if self.dashboard is None else self.dashboard.drift_tracker)
         self.schedules.start(self._tasks_of("schedules"))

@@ -125,7 +125,9 @@ class Platform(msgspec.Struct, frozen=True, kw_only=True):
     gpus: tuple[Gpu, ...] = ()
     """Those that models may use."""
     discovered: Discovered = Discovered()
-    """With the GPUs that they may not use, and why."""
+    """With the GPUs that they may not use, and why. Both are as at the node's start."""
+    discover_gpus: Callable[[], Discovered] = Discovered
+    """Looks for them again, and blocks meanwhile."""
     memory_bytes: int = 1 << 62
     """The memory that the processes of this node may use together."""
     available_memory: Callable[[], int] = lambda: 1 << 62
@@ -163,7 +165,8 @@ def real_platform(directory: Path, config: NodeConfig, identity: Identity, log_t
     memory = Memory()
     channels, sandboxes = ProcessChannels(), node_sandboxes(directory, config, memory)
     gpu_settings = config.gpu_settings()
-    discovered = Discovered() if gpu_settings is None else discover(gpu_settings, str(directory))
+    discover_gpus = Discovered if gpu_settings is None else partial(discover, gpu_settings, str(directory))
+    discovered = discover_gpus()
     certificate, key = str(directory / "node.pem"), str(directory / "node.key")
 
     def examine() -> Facts:
@@ -217,6 +220,7 @@ def real_platform(directory: Path, config: NodeConfig, identity: Identity, log_t
         cores=usable_cores(),
         gpus=discovered.usable,
         discovered=discovered,
+        discover_gpus=discover_gpus,
         memory_bytes=memory.usable(),
         available_memory=memory.available,
         load=Load(),

@@ -412,6 +412,7 @@ def _serve_web(work: ServeLoop, runner: ModelRunner, packets: Packets, activity:
     handler = RequestHandler(server, runner.model, activity, runner.observer, runner.streaks)
     server.on_hurry = handler.hurry
     work.open(handler)
+    app.watch_gpus(activity.report_unopened_gpus)
 
     def is_busy() -> bool:
         return runner.is_working or activity.has_batch or server.has_requests

@@ -284,6 +284,12 @@ class Agent:
         self._leader_changed, self._leader_since_s = asyncio.Event(), asyncio.get_running_loop().time()
         self._poll_again.set()
 
+    def set_gpus(self, gpus: tuple[Gpu, ...]) -> None:
+        """The node has found more GPUs. `gpus` includes the earlier ones."""
+        resources = msgspec.structs.replace(self._config.resources, devices=tuple(gpu.device for gpu in gpus))
+        self._config = msgspec.structs.replace(self._config, gpus=gpus, resources=resources)
+        self.loader.memory.gpus = gpus
+
     def on_call_changed(self) -> None:
         """`on_call` may name other models now."""
         self._unloader.on_call_changed()

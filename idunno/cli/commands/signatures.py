@@ -34,6 +34,7 @@ from idunno.features.execution import cli as hints
 from idunno.features.execution.api import ModelParts
 from idunno.features.gpus.core.findings import described
 from idunno.features.life_cycle import cli as life_cycle
+from idunno.features.machines.client import warn_of_unopened_gpus
 from idunno.features.refusals.client import command_advice, sandbox_warnings
 from idunno.features.replicas.client import HOW_TO_REPLICATE
 from idunno.models.batching import Mode
@@ -93,6 +94,8 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         warnings = await sandbox_warnings(cluster, found.model, found.version) if may_run_code else []
         sets = await report_of(cluster, found.model) if may_run_code else DiscardedReport()
         warnings += map(Finding.plain, () if config.ephemeral else set_lines(found.model, sets))
+        unopened: list[str] = []
+        await warn_of_unopened_gpus(cluster, info, unopened.append)
         why, ended = _why_not_serving(info), await known_process_ends(cluster, info)
         page = [
             *_heading(found, info, why),
@@ -107,6 +110,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
             *canary.lines(judged),
             *drift.lines(days),
             *accuracy.lines(scores),
+            *unopened,
             *(f"warning: {text}" for text in warnings),
             *await command_advice(cluster, found.model, warnings, config, is_app=app is not None),
         ]

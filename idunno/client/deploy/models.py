@@ -16,6 +16,7 @@ from idunno.client.deploy.setup_progress import reporting_setup
 from idunno.client.serving.applications import applications_calling
 from idunno.client.serving.model_files import new_owner_in_words, owner_of
 from idunno.features.config.client import config_of, stored_config
+from idunno.features.machines.client import warn_of_unopened_gpus
 from idunno.features.streams.api import STREAMS
 from idunno.features.volumes.client import await_last_copy, volumes_of
 from idunno.models.hosted.needs import StatedNeeds
@@ -254,10 +255,13 @@ class Models(Base):
         from idunno.features.stops.client import reporting_kills
 
         await before_ending(self, model, log.warning)
-        if len((await self._call(GET_MODEL, GetModel(model))).replicas) == 1:
+        info = await self._call(GET_MODEL, GetModel(model))
+        if len(info.replicas) == 1:
             log.warning("warning: an outage of %s begins: its only replica stops, and loads again on its GPU", model)
         async with reporting_kills(self, model, log.warning):
-            return (await self._call(RESTART, ByModel(model), self._deadline(RESTART_S))).nodes
+            restarted = await self._call(RESTART, ByModel(model), self._deadline(RESTART_S))
+        await warn_of_unopened_gpus(self, info, log.warning)
+        return restarted.nodes
 
     async def stop(self, model: str, *, told: Callable[[str], None] | None = None) -> ModelInfo:
         """End all processes of a model and release its GPUs, until `start`. Waits for their exit.
@@ -300,6 +304,7 @@ class Models(Base):
         ):
             info = await until_deployed(self, info, deadline, None)
             await until_loaded(self, model, deadline)
+        await warn_of_unopened_gpus(self, info, log.warning)
         return info
 
     async def rollback(self, model: str, to: int | None = None) -> ModelInfo:
@@ -330,6 +335,7 @@ class Models(Base):
             reporting_setup(self, model, info.version, deadline, log.info, log.warning, (), shows_log=bool(info.gpus)),
         ):
             info = await until_deployed(self, info, deadline, None)
+        await warn_of_unopened_gpus(self, info, log.warning)
         if owner not in ("", info.owner):
             log.warning("%s", new_owner_in_words(model, owner, info.owner))
         return info

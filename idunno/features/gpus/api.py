@@ -29,6 +29,7 @@ class AskDevices(msgspec.Struct, frozen=True):
 
 class Devices(msgspec.Struct, frozen=True):
     by_worker: dict[str, DeviceUse] = {}
+    unopened_on: list[str] = []  # the workers on which a container has yet to open its GPUs
 
 
 CHECK_GPUS: Final = Method("gpus.check", CheckGpus, Findings, Role.ADMIN, provisional=True)

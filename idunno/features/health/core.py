@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from idunno.base.text import sentence
 from idunno.coordinator.api import Attention
 from idunno.features.doctor.core.findings import RENEW_DAYS, RENEW_STEP
+from idunno.models.hosted.devices import UNOPENED
 
 REPORTED_KINDS: Final = frozenset(
     (
@@ -17,6 +18,7 @@ REPORTED_KINDS: Final = frozenset(
         "model-setup",
         "model-crashes",
         "model-settings",
+        "gpu-unused",
         "state-lost",
         "no-volume",
         "drift",
@@ -55,6 +57,11 @@ def crashing_model(model: str, node: str) -> Attention:
     why = f"Its processes on {node} have crashed or were killed several times in the last minutes."
     command = f"idunno logs --model {model}"
     return Attention("soon", f"{model} crashes often", why, command, model=model, kind="model-crashes")
+
+
+def unopened_gpus(model: str, version: int, node: str) -> Attention:
+    title, why = f"{model} may compute on the CPU of {node}", sentence(f"in version {version}, {UNOPENED}")
+    return Attention("soon", title, why, f"idunno logs --model {model}", node, model, kind="gpu-unused")
 
 
 def lost_state(model: str, reason: str, node: str) -> Attention:

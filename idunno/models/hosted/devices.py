@@ -18,6 +18,10 @@ CARDS_MAX: Final = 64
 """For one replica; the largest machines have 16."""
 WHOLE: Final = 1 << 60
 """In place of the bytes of a whole card: more than any has, whatever size its node reports."""
+UNOPENED: Final = (
+    "no process of the container has opened its GPU, so it may compute on the CPU: unless the app opens it later, "
+    "use an image that is built with CUDA, and see `idunno logs` for why it finds no device"
+)
 
 
 class Device(msgspec.Struct, frozen=True):
@@ -96,3 +100,8 @@ def why_not_on_gpu(kind: str) -> str:
         f"a model of the kind {kind} cannot run on a GPU, only ONNX models and the hub's encoders and image models: "
         "deploy it with `--device cpu`, export it to ONNX, or register a server of your own (`idunno docs openai-api`)"
     )
+
+
+def missing_file(path: str) -> str:
+    """The problem of a GPU without this device file, and its fix."""
+    return f"{path} is missing: run `nvidia-modprobe -u -c 0`, or pass the file to the container"

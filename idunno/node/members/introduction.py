@@ -16,6 +16,7 @@ from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.state_machine.schema.commands import UpdateNode
 from idunno.coordinator.state_machine.schema.effects import RosterChanged
 from idunno.models.hosted.containers import CONTAINERS_SINCE
+from idunno.models.hosted.devices import Device
 from idunno.models.hosted.needs import NEEDS_SINCE, UNREPORTED, ContainerSupport, Resources
 from idunno.wire.attempts import Attempts
 from idunno.wire.calls import Actor, Role
@@ -59,6 +60,10 @@ class Introduction:
 
     def report_containers(self, support: ContainerSupport) -> None:
         self._resources = msgspec.structs.replace(self._resources, containers=support)
+        self._compare()
+
+    def report_devices(self, devices: tuple[Device, ...]) -> None:
+        self._resources = msgspec.structs.replace(self._resources, devices=devices)
         self._compare()
 
     async def run(self, command: UpdateNode, on_known: Callable[[], None]) -> None:

@@ -47,6 +47,7 @@ KINDS: Final = {
     "model-setup": ("setups of models fail on single machines", "idunno models"),
     "model-crashes": ("models crash often", "idunno top"),
     "model-settings": ("models run with earlier settings", "idunno models"),
+    "gpu-unused": ("containers have not opened their GPUs", "idunno members"),
     "state-lost": ("apps have lost their state for lack of memory", "idunno assignments"),
     "no-volume": ("apps have a database outside a volume", "idunno models"),
     "model-workers": ("models have too few workers", "idunno models"),

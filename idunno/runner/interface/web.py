@@ -62,6 +62,9 @@ class WebApp(Protocol):
     def cpu_s(self) -> float:
         """The CPU time of this process and the app. In `loop`."""
 
+    def watch_gpus(self, report: Callable[[bool], None]) -> None:
+        """From now on, report whether it has GPUs of which it has yet to open one."""
+
     def error_since(self, time_s: float) -> str:
         """The last exception of a handler, with its type; "" if none is known since this time."""
 

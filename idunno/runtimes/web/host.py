@@ -7,6 +7,7 @@ import inspect
 import sys
 import time
 import traceback
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from importlib import import_module
@@ -115,6 +116,9 @@ class Host(RunningApp):
         if last is None:
             await send({"type": "http.response.start", "status": 500, "headers": _FAILURE_HEADERS})
             await send({"type": "http.response.body", "body": _FAILURE})
+
+    def watch_gpus(self, report: Callable[[bool], None]) -> None:
+        """Only a container gets GPUs."""
 
     def cpu_s(self) -> float:
         return time.process_time()

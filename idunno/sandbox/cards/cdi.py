@@ -2,9 +2,11 @@
 #
 # Rule 1: the file is read at each start, because its paths change with the driver.
 # Rule 2: what a container cannot be given is an error, since libraries would silently use the CPU.
-#         Only the files in /dev/dri are left out then: they are for displays, and CUDA needs none.
+#         Only the files for displays are left out then, since CUDA needs none.
 # Rule 3: a card is found by its device file. Names depend on the toolkit's options, and an index or
 #         a UUID may belong to another device file after a reboot.
+# Rule 4: a container gets the device files of its cards even if the CDI file omits them. NVIDIA's
+#         service may write that file at a boot, before the first use of CUDA creates some.
 from __future__ import annotations
 
 import os
@@ -18,14 +20,14 @@ import msgspec
 import yaml
 
 from idunno.base.text import one_line
-from idunno.models.hosted.devices import Gpu
+from idunno.models.hosted.devices import Gpu, missing_file
 from idunno.sandbox.cards.plan import CardPlan
 
 FOLDERS: Final = ("/var/run/cdi", "/etc/cdi")
 """The first wins, as in the CDI specification. NVIDIA's service renews the file there."""
 KIND: Final = "nvidia.com/gpu"
 _CARD_FILE: Final = re.compile(r"/dev/nvidia[0-9]+")
-_DISPLAYS: Final = "/dev/dri/"
+_DISPLAYS: Final = ("/dev/dri/", "/dev/nvidia-modeset")
 _FOR_ALL: Final = stat.S_IROTH | stat.S_IWOTH
 _LOADER: Final = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 
@@ -61,7 +63,7 @@ class _Edits(_Entry):
     device_nodes: list[_Node] = []
     hooks: list[_Hook] = []
     mounts: list[_Mount] = []
-    additional_gids: list[int] = []  # an enclosure has no group of the machine: see `_why_unusable`
+    additional_gids: list[int] = []  # an enclosure has no group of the machine: see `_why_closed`
 
 
 class _Device(msgspec.Struct, rename="camel"):
@@ -83,9 +85,10 @@ def plan_for(gpus: Sequence[Gpu]) -> CardPlan:
     for needed in (*(hook.path for hook in hooks), *(mount.host_path for mount in mounts)):
         if needed.startswith("/") and not os.path.exists(needed):
             raise OSError(_stale(path, needed))
+    nodes = dict.fromkeys((*_usable_nodes(parts, path), *_own_files(gpus)))
     edits = {
         "env": [variable for part in parts for variable in part.env],
-        "deviceNodes": [{"path": node} for node in dict.fromkeys(_usable_nodes(parts, path))],
+        "deviceNodes": [{"path": node} for node in nodes],
         "hooks": msgspec.to_builtins(hooks),
         "mounts": msgspec.to_builtins(mounts),
     }
@@ -135,15 +138,26 @@ def _usable_nodes(parts: Sequence[_Edits], path: Path) -> Iterator[str]:
             raise OSError(why)
 
 
+def _own_files(gpus: Sequence[Gpu]) -> Iterator[str]:
+    for file in (file for gpu in gpus for file in gpu.files):
+        if why := _why_closed(file) if os.path.exists(file) else missing_file(file):
+            raise OSError(why)
+        yield file
+
+
 def _why_unusable(node: _Node, path: Path) -> str:
     if node.host_path not in ("", node.path):
         return f"{path} takes {node.path} from {node.host_path}, which is not supported: {_renew(path)}"
     if not os.path.exists(node.path):
         return _stale(path, node.path)
-    if os.stat(node.path).st_mode & _FOR_ALL != _FOR_ALL:
+    return _why_closed(node.path)
+
+
+def _why_closed(file: str) -> str:
+    if os.stat(file).st_mode & _FOR_ALL != _FOR_ALL:
         return (
-            f"a container cannot open {node.path}, since it has no user or group of this machine: run "
-            f"`sudo chmod a+rw {node.path}`, and remove NVreg_DeviceFileMode from /etc/modprobe.d"
+            f"a container cannot open {file}, since it has no user or group of this machine: run "
+            f"`sudo chmod a+rw {file}`, and remove NVreg_DeviceFileMode from /etc/modprobe.d"
         )
     return ""
 

@@ -7,7 +7,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, contextmanager, nullcontext
 from functools import partial
@@ -105,7 +105,7 @@ class ModelLoader:
         self._last_task_ms = -QUIET_MS  # when a task last began or stopped using a model
         self._shrink_task: asyncio.Task[None] | None = None
         self._load_lock = asyncio.Lock()  # held by the model that is loaded next
-        self._gpu_locks = {gpu.device.id: asyncio.Lock() for gpu in memory.gpus}
+        self._gpu_locks = defaultdict[str, asyncio.Lock](asyncio.Lock)  # by the device's id
         self._preload_lock = asyncio.Lock()
         self._changed = asyncio.Event()
         self.signature_reads, self.prefetches = asyncio.Semaphore(READS_MAX), asyncio.Semaphore(READS_MAX)

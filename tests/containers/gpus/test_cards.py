@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
+import yaml
 
 from idunno.sandbox.cards.hold import FOLDER
 from tests.cluster.harness import until
@@ -93,6 +94,41 @@ def test_each_container_has_the_driver_only_its_own_cards_and_its_network(machin
 def test_a_deploy_warns_of_an_app_that_opens_no_card(machine):
     with deployed(machine, "cpu", "--env", "ON_CPU=1") as printed:
         assert f"warning: {UNOPENED}" in printed
+
+
+@on("user")
+def test_a_later_load_on_the_cpu_is_a_problem_until_the_card_is_opened(machine):
+    def problems() -> list[str]:
+        return [one["model"] for one in machine.idunno("status")["attention"] if one["kind"] == "gpu-unused"]
+
+    with deployed(machine, "lazy"):
+        assert UNOPENED not in printed_by(machine, "restart", "lazy")
+        machine.idunno("config", "lazy", "--env", "ON_CPU=1")
+        for words in (("restart",), ("models",), ("logs", "--model")):
+            assert UNOPENED in printed_by(machine, *words, "lazy"), words
+        until(lambda: problems() == ["lazy"], "the problem")
+        call(machine, "lazy", SHELL, "with-cards /bin/sleep 600 >/dev/null 2>&1 &")
+        until(lambda: not problems(), "the end of the problem")
+        assert UNOPENED not in printed_by(machine, "models", "lazy")
+
+
+@on("user")
+def test_an_app_returns_to_its_card_after_a_boot_with_a_late_device_file(machine):
+    file, uvm = machine.path(CDI_FILE), "/dev/nvidia-uvm"
+    current = file.read_text()
+    at_boot = yaml.safe_load(current)
+    common = at_boot["containerEdits"]
+    common["deviceNodes"] = [node for node in common["deviceNodes"] if node["path"] != uvm]
+    with deployed(machine, "booted"):
+        machine.idunno("down")
+        file.write_text(yaml.safe_dump(at_boot))
+        machine.sudo("sh", "-ec", f"mv {uvm} /dev/late; rm /dev/nvidia-modeset")
+        machine.idunno("up")
+        until(lambda: not machine.idunno("members")[0]["gpus"], "the node's report without cards")
+        machine.sudo("mv", "/dev/late", uvm)
+        until(lambda: cards_of(machine, "booted"), "its start on a card", timeout_s=120)
+        assert call(machine, "booted", SHELL, f"ls {uvm}").split() == [uvm]
+    file.write_text(current)
 
 
 @on("user")

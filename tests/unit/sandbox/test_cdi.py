@@ -49,7 +49,7 @@ class Machine:
 def machine(tmp_path, monkeypatch):
     monkeypatch.setattr(cdi, "FOLDERS", (f"{tmp_path}/run", f"{tmp_path}/etc"))
     monkeypatch.setattr(cdi, "_CARD_FILE", re.compile(rf"{re.escape(str(tmp_path))}/nvidia\d+"))
-    monkeypatch.setattr(cdi, "_DISPLAYS", f"{tmp_path}/dri/")
+    monkeypatch.setattr(cdi, "_DISPLAYS", tuple(one.replace("/dev", str(tmp_path)) for one in cdi._DISPLAYS))
     return Machine(tmp_path)
 
 
@@ -59,6 +59,18 @@ def test_a_container_gets_the_common_entries_and_only_its_cards(machine, minors)
     (device,) = json.loads(machine.plan(*minors).cdi_text)["devices"]
     nodes = machine.nodes("nvidiactl", *(f"nvidia{minor}" for minor in minors))
     assert device["containerEdits"] == machine.common | {"deviceNodes": nodes}
+
+
+def test_a_file_from_the_boot_may_lack_a_file_of_the_card_and_list_one_for_displays(machine):
+    machine.common["deviceNodes"] = machine.nodes("nvidia-modeset")
+    machine.write(machine.file)
+    assert machine.plan(0).edits["deviceNodes"] == machine.nodes("nvidia0", "nvidiactl")
+    (machine.root / "nvidiactl").chmod(0o600)
+    with pytest.raises(OSError, match=r"cannot open .*nvidiactl"):
+        machine.plan(0)
+    (machine.root / "nvidiactl").unlink()
+    with pytest.raises(OSError, match="nvidiactl is missing"):
+        machine.plan(0)
 
 
 def test_the_renewed_file_wins_and_others_do_not_matter(machine):

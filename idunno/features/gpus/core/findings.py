@@ -43,7 +43,7 @@ def passed(node: str, use: DeviceUse) -> Finding:
 def failed(node: str, gpu: Gpu | None, step: Step, error: str) -> Finding:
     text = error if f"{step.label} failed" in error else f"{step.label} failed: {error}"
     advice = (
-        "correct that, and restart the node"
+        "correct that, and run this again; if it persists, restart the node"
         if step is Step.DISCOVERY
         else "look the step up in `idunno docs labels-and-gpus`"
     )

@@ -20,10 +20,21 @@ class Discovered(msgspec.Struct, frozen=True):
     problems: tuple[str, ...] = ()  # each with what to do
     versions: dict[str, str] = {}  # of the system and the packages, for a report
     runs_onnx: bool = True  # False: it has no onnxruntime for them, so they are for containers
+    has_hung: bool = False  # the process that has asked the driver could not be killed
 
     @property
     def usable(self) -> tuple[Gpu, ...]:
         return tuple(gpu for gpu in self.gpus if not gpu.problem)[:GPUS_MAX]
+
+    @property
+    def all_problems(self) -> list[str]:
+        return [*self.problems, *(f"{gpu.device.name}: {gpu.problem}" for gpu in self.gpus if gpu.problem)]
+
+    def updated(self, later: Discovered) -> Discovered:
+        """A later discovery, with the GPUs that are usable in this one."""
+        kept = {gpu.device.id for gpu in self.usable}
+        base = later if later.gpus or not kept else replace(self, problems=later.problems, has_hung=later.has_hung)
+        return replace(base, gpus=(*self.usable, *(gpu for gpu in base.gpus if gpu.device.id not in kept)))
 
 
 class GpuSettings(NamedTuple):

@@ -23,9 +23,9 @@ from idunno.coordinator.state_machine.schema.effects import Effect, ModelChanged
 from idunno.features.doctor.api import Finding, Findings
 from idunno.features.gpus.api import CHECK_GPUS, CHECK_S, TRIAL_S, CheckGpus
 from idunno.features.gpus.core import findings
-from idunno.features.gpus.core.settings import Discovered
 from idunno.features.gpus.core.steps import ContainerTrial, Step, step_in
 from idunno.features.gpus.service.containers import try_in_container, why_no_containers
+from idunno.features.gpus.service.inventory import GpuInventory
 from idunno.ipc.control import Load
 from idunno.models.hosted.devices import CUDA, CardHolder, Cards, Gpu
 from idunno.node.system.context import NodeContext
@@ -54,16 +54,16 @@ class GpuChecks:
     def __init__(
         self,
         node: NodeContext,
-        discovered: Discovered,
+        inventory: GpuInventory,
         spawn: RunnerFactory,
         sandboxes: Sandboxes,
         *,
         containers: str,
         unconfined: str,
     ) -> None:
-        self._node, self._discovered, self._spawn = node, discovered, spawn
+        self._node, self._inventory, self._spawn = node, inventory, spawn
         self._sandboxes, self._containers = sandboxes, containers
-        self._versions = discovered.versions | {"sandbox": f"off: {unconfined}" if unconfined else "on"}
+        self._sandbox = f"off: {unconfined}" if unconfined else "on"
         self._checking = asyncio.Lock()
         self._trials: dict[str, asyncio.Task[list[Finding]]] = {}  # by card
         node.applier.subscribe(self._end_reserved_trials, ModelChanged)
@@ -84,15 +84,16 @@ class GpuChecks:
         return Findings([finding for response in responses.values() for finding in response.findings] + unchecked)
 
     async def _opted_in(self, call: Call[Empty]) -> OptedIn:
-        return OptedIn(self._node.name if self._discovered.gpus or self._discovered.problems else "")
+        return OptedIn(self._node.name if self._inventory.found.gpus or self._inventory.found.problems else "")
 
     async def _check_own(self, call: Call[Empty]) -> Findings:
+        await self._inventory.refresh()
         general = [
             self._with_one_report(None, [findings.failed(self._node.name, None, Step.DISCOVERY, text)])
-            for text in self._discovered.problems
+            for text in self._inventory.found.problems
         ]
         async with self._checking, asyncio.TaskGroup() as group:
-            checks = [group.create_task(self._check(gpu)) for gpu in self._discovered.gpus]
+            checks = [group.create_task(self._check(gpu)) for gpu in self._inventory.found.gpus]
         return Findings(list(chain(*general, *(check.result() for check in checks))))
 
     async def _check(self, gpu: Gpu) -> list[Finding]:
@@ -116,7 +117,7 @@ class GpuChecks:
             self._trials.pop(card).cancel()
 
     async def _try(self, gpu: Gpu) -> list[Finding]:
-        name, runs_onnx = self._node.name, self._discovered.runs_onnx
+        name, runs_onnx = self._node.name, self._inventory.found.runs_onnx
         if gpu.problem:
             return [findings.failed(name, gpu, Step.DISCOVERY, gpu.problem)]
         if gpu.device.backend != CUDA:
@@ -139,7 +140,8 @@ class GpuChecks:
         return [*found, findings.of_container(name, gpu, trial, runs_onnx=runs_onnx)]
 
     def _with_one_report(self, gpu: Gpu | None, found: list[Finding]) -> list[Finding]:
-        report = tuple(chain(findings.about(gpu, self._versions), *(finding.report for finding in found)))
+        versions = self._inventory.found.versions | {"sandbox": self._sandbox}
+        report = tuple(chain(findings.about(gpu, versions), *(finding.report for finding in found)))
         return [replace(found[0], report=report), *(replace(finding, report=()) for finding in found[1:])]
 
 

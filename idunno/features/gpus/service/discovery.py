@@ -15,7 +15,7 @@ from idunno.base.os_errors import reason
 from idunno.base.text import one_line
 from idunno.features.gpus.core.settings import Discovered, GpuSettings, allowed
 from idunno.ipc.spawn import child_environment, ending
-from idunno.models.hosted.devices import Gpu
+from idunno.models.hosted.devices import Gpu, missing_file
 from idunno.sandbox.child.readable import holder_of
 
 log = logging.getLogger("idunno.node")
@@ -34,8 +34,6 @@ def discover(settings: GpuSettings, directory: str, timeout_s: float = DISCOVERY
     except OSError as error:
         found = Discovered(problems=(f"no process can be started: {reason(error)}",))
     gpus = tuple(replace(gpu, problem=gpu.problem or _access_problem(gpu, directory)) for gpu in found.gpus)
-    for problem in (*found.problems, *(f"{gpu.device.name}: {gpu.problem}" for gpu in gpus if gpu.problem)):
-        log.warning("GPU not used", extra={"error": problem})
     return replace(found, gpus=gpus)
 
 
@@ -55,7 +53,8 @@ def _ask_child(settings: GpuSettings, timeout_s: float) -> Discovered:
             child.communicate(timeout=EXIT_S)
         except subprocess.TimeoutExpired:  # `subprocess.run` would wait for ever
             log.warning("process hangs in the GPU's driver", extra={"pid": child.pid})
-        return Discovered(problems=(f"the driver did not respond within {timeout_s:g} s: see `dmesg`",))
+        problem = f"the driver did not respond within {timeout_s:g} s: see `dmesg`"
+        return Discovered(problems=(problem,), has_hung=child.poll() is None)
     try:
         return msgspec.json.decode(output, type=Discovered)
     except msgspec.DecodeError:
@@ -70,7 +69,7 @@ def _access_problem(gpu: Gpu, directory: str) -> str:
         return f"its models would read {holder}, which contains the node's directory: move one of them"
     for path in gpu.files:
         if not os.path.exists(path):  # a sandboxed process cannot have it created
-            return f"{path} is missing: run `nvidia-modprobe -u -c 0`, or pass the file to the container"
+            return missing_file(path)
         if not os.access(path, os.R_OK | os.W_OK):
             return f"the node's user cannot open {path}: add it to that file's group"
     return ""

@@ -38,13 +38,16 @@ class CardMeter:
     """The latest readings of a node's CUDA cards, renewed on demand. `stop` it."""
 
     def __init__(self, gpus: Iterable[Gpu]) -> None:
-        self._cards = [gpu.device.id for gpu in gpus if gpu.device.backend == CUDA]
+        self.set_gpus(gpus)
         self._readings: dict[str, Reading] = {}
         self._began_s = self._ended_s = -math.inf
         self._error = ""
         self._tasks = Tasks()
         self._reading: asyncio.Task[None] | None = None
         self._child: asyncio.subprocess.Process | None = None
+
+    def set_gpus(self, gpus: Iterable[Gpu]) -> None:
+        self._cards = [gpu.device.id for gpu in gpus if gpu.device.backend == CUDA]
 
     async def stop(self) -> None:
         await self._tasks.end()

@@ -27,8 +27,20 @@ class DeviceUses:
         nodes = [worker.node for worker in record.workers] if record else []
         # The state of the model reports a lost worker.
         responses, _ = await self._node.call_all(nodes, OWN_DEVICE, call.request, timeout_s=ASK_S)
-        return Devices({name: use for response in responses.values() for name, use in response.by_worker.items()})
+        return Devices(
+            {name: use for response in responses.values() for name, use in response.by_worker.items()},
+            sorted(name for response in responses.values() for name in response.unopened_on),
+        )
 
     async def _own(self, call: Call[AskDevices]) -> Devices:
-        host = self._host(call.request.model, call.request.version)
-        return Devices({self._node.name: host.device} if host is not None and host.is_serving and host.device else {})
+        name, key = self._node.name, (call.request.model, call.request.version)
+        host = self._host(*key)
+        return Devices(
+            {name: host.device} if host is not None and host.is_serving and host.device else {},
+            [name] if key in with_unopened_gpus(self._node) else [],
+        )
+
+
+def with_unopened_gpus(node: NodeContext) -> set[tuple[str, int]]:
+    """The versions of which a loaded container on this node has yet to open its GPUs."""
+    return {(one.model, one.version) for one in node.channels if one.model and one.activity.has_unopened_gpus}

@@ -10,6 +10,7 @@ import msgspec
 from idunno.base.text import some_of
 from idunno.coordinator.api import Attention
 from idunno.features.discarded.service.databases import Databases
+from idunno.features.gpus.service.uses import with_unopened_gpus
 from idunno.features.health import core
 from idunno.features.health.service.doubts import Doubts
 from idunno.gateway.inference.core.health import FailingVersion
@@ -86,6 +87,7 @@ class OwnReport:
             *(core.failing_path(*key, failure, name) for key, failure in self._healer.failing_paths()),
             *(core.crashing_model(model, name) for model in self._healer.crashing()),
             *(core.outdated_settings(*key, error, name) for key, error in self._healer.outdated()),
+            *(core.unopened_gpus(*key, name) for key in sorted(with_unopened_gpus(self._node))),
             *self._lost_states(),
             *map(core.unsaved_database, self._databases.models() if self._databases else ()),
             *self._certificate,

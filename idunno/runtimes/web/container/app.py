@@ -8,6 +8,7 @@ import signal
 import sys
 import threading
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -24,6 +25,7 @@ from idunno.runner.stop.ending import ENDING
 from idunno.runtimes.web.common.running import RunningApp
 from idunno.runtimes.web.container.connection import Address, Broken
 from idunno.runtimes.web.container.exchange import EXCHANGES, Server
+from idunno.runtimes.web.container.gpu_watch import watch_gpus
 from idunno.runtimes.web.container.headers import is_for_debugger
 from idunno.runtimes.web.container.pool import Pool
 
@@ -70,6 +72,9 @@ class ContainerApp(RunningApp):
         """After a broken connection: return if the server lives, or once it listens again."""
         with suppress(Broken):  # the caller reports its own error
             await self._server.pool.has_survived()
+
+    def watch_gpus(self, report: Callable[[bool], None]) -> None:
+        watch_gpus(self._container, report)
 
     def cpu_s(self) -> float:
         return time.process_time() + self._cpu.read(self._container.cpu_s(), time.monotonic())
