@@ -21,8 +21,10 @@ from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.folders import ENTRY
-from idunno.models.kinds.launch import entry_in
+from idunno.models.kinds.launch import Launch, entry_in
+from idunno.models.kinds.upstream import starts_model
 from idunno.planner.runs.dropped import Dropped, dropped_counts, dropped_flags, dropped_warning
+from idunno.planner.runs.options import ProjectOptions, recorded_options
 from idunno.planner.runs.spec import RunSpec
 from idunno.planner.runs.supplied import names_in
 from idunno.scheduler.api.applications import StoredModel
@@ -65,12 +67,29 @@ async def keep_options(client: Base, request: DeployRequest) -> tuple[DeployRequ
     kept = await asyncio.to_thread(kept_options, given, old, files, in_container=in_container)
     if serving.other_authors != [] or serving.has_weaker_author or (old.given and old.given.has_foreign_code):
         kept = with_foreign_code(given, kept, is_from_peer=serving.has_weaker_author is False)
+    if "model" not in given.choices.options:
+        check_kept_model(kept, old.launch)
     keeps_one_worker = kept.route != given.route and not has_counts and counts_of(serving).allow_only_one
     if keeps_one_worker:  # else the kept route would give it replicas
         request = replace(request, counts=counts_of(serving))
     note = kept_note(given, kept, serving.settings.version, keeps_one_worker=keeps_one_worker)
     path = request.path if kept.path == given.path else kept.path
     return replace(request, path=path, choices=kept.choices, project=kept), note
+
+
+def check_kept_model(kept: ProjectOptions, old: Launch) -> None:
+    """Raises InvalidArgument if an engine no longer starts the model of its kept option. It could
+    serve that one from its cache."""
+    if not (model := kept.choices.options.get("model")):
+        return
+    before = recorded_options(old.container)
+    old_start = [before.command, *before.arguments, *old.env.values()]
+    new_start = [kept.command, *kept.arguments, *kept.variables.values()]
+    if starts_model(old_start, model) and not starts_model(new_start, model):
+        raise InvalidArgument(
+            f"{kept.model} would keep `--option model={model}`, but its start no longer names that model: "
+            "name the one to serve with `--option model=NAME`"
+        )
 
 
 async def find_dropped(

@@ -20,7 +20,7 @@ from idunno.features.refusals.client import refusals_of
 from idunno.features.replay.core import fails_all, in_words, needs_warning
 from idunno.models.findings import Finding, Gain
 from idunno.models.hosted.web import WEB
-from idunno.models.kinds import FoundModel
+from idunno.models.kinds import FoundModel, upstream
 from idunno.models.kinds.launch import START_SINCE, Start
 from idunno.models.signature import Signature, takes_raw
 from idunno.planner.runs.spec import RunSpec
@@ -46,6 +46,8 @@ async def report_version(
     listener.report(*await refusals_of(client, model, info.version))
     if text := await machines.gpu_warning(client, info, deadline):
         listener.warn(text)
+    if len(info.replicas) > 1:  # the signature has only the warnings of the first
+        await machines.warn_of_unopened_gpus(client, info, listener.warn)
 
     before = info.replay.against if info.replay is not None else await _predecessor(client, info, deadline)
     if before and signature is not None and (signature.endpoints or signature.task):
@@ -66,6 +68,8 @@ async def report_version(
 def report_signature(plan: VersionPlan, signature: Signature, listener: Listener) -> None:
     for text in deploy_notices(plan.request.model, signature):
         listener.warn(text)
+    if signature.source.startswith(upstream.PREFIX):
+        listener.inform(f"{plan.request.model} serves the model {signature.source.removeprefix(upstream.PREFIX)}")
     # A worker adds only the differences of its Python. Another one may have the releases of a file.
     declared = (plan.spec.launch.start or Start()).differences
     for text in (*signature.differences, *(signature.mismatches or ())):

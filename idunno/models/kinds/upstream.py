@@ -7,6 +7,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import Annotated, Final, NamedTuple, TypeAlias, TypeVar
 
 import msgspec
@@ -111,6 +112,14 @@ class Engine(msgspec.Struct, frozen=True, omit_defaults=True):
 def _check_tasks(tasks: tuple[str, ...]) -> None:
     if not TASKS.keys() >= set(tasks):
         raise InvalidArgument(f"the task of a server must be one or more of {', '.join(SHORT_TASKS)}")
+
+
+def starts_model(start: Iterable[str], model: str) -> bool:
+    """Whether a container's start asks for the model. `start`: its command, its arguments and the
+    values of its variables. One of them is the name, or has Ollama's command that gets it."""
+    name = re.escape(model.removesuffix(":latest")) + "(:latest)?"
+    pattern = rf"""\A(--[\w-]+=)?{name}\Z|\bollama +(pull|run|create) +['"]?{name}(?![\w.:/-])"""
+    return any(re.search(pattern, text) for text in start)
 
 
 def is_source(path: object) -> bool:

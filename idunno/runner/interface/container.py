@@ -15,6 +15,8 @@ class AppContainer(Protocol):
     linked_ports: Sequence[int]
     """The ports at which its localhost leads to a link, unless the app takes them."""
     has_gpus: bool
+    keeps_files: bool
+    """Whether it has a cache directory or a volume, with what earlier versions have written."""
     threads_variable: str
     """After its start: the variable of the image or the owner that sets its threads, if any."""
 

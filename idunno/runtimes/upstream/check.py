@@ -6,8 +6,9 @@ from __future__ import annotations
 
 import io
 import wave
+from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
@@ -34,6 +35,7 @@ PROBES: Final[dict[str, dict[str, Any]]] = {
     RERANK: {"query": "Hello", "documents": ["Hello"]},
     TRANSCRIPTIONS: {},
 }
+OnList: TypeAlias = Callable[[list[str]], None]
 
 
 class _Listed(msgspec.Struct):
@@ -48,9 +50,9 @@ class MayBeLoading(ModelFailed):
     """What a server also responds while it downloads or loads its model."""
 
 
-def checked(relay: Relay, upstream: Upstream, probes_s: float = PROBES_S) -> Served:
-    """Raises ModelFailed."""
-    served = Served(_name(relay, upstream.model))
+def checked(relay: Relay, upstream: Upstream, probes_s: float = PROBES_S, on_list: OnList | None = None) -> Served:
+    """`on_list` gets the models of each server, before one is chosen. Raises ModelFailed."""
+    served = Served(_name(relay, upstream.model, on_list))
     for task in upstream.tasks:
         endpoint = TASKS[task][0]
         probe = partial(_probe, relay, served.model, endpoint, probes_s / len(upstream.tasks))
@@ -82,19 +84,21 @@ def _disobeys(response: Body | ApiError) -> bool:
     return isinstance(response, dict) and generated_tokens(response.get("usage")) > PROBE_TOKENS_MAX
 
 
-def _name(relay: Relay, given: str) -> str:
+def _name(relay: Relay, given: str, on_list: OnList | None) -> str:
     errors, found = list[ModelFailed](), set[str]()
     for server, response in enumerate(relay.ask_all(Request("models"), LIST_S)):
-        name = relay.name(server)
+        name, names = relay.name(server), _names(response)
+        if names is not None and on_list is not None:
+            on_list(names)
         if isinstance(response, ApiError) and response.http_status not in (404, 405):
             errors.append(_failed(response))
-        elif (names := _names(response)) is None:
+        elif names is None:
             if not given:
                 errors.append(ModelFailed(f"{name} lists no models: check its path, or add --option model=NAME"))
         elif given and not {given, f"{given}:latest"} & set(names):  # Ollama's default tag
             errors.append(MayBeLoading(f"{name} has no model {given}: it has {listed(names, 9) or 'none'}"))
         elif not names:
-            errors.append(MayBeLoading(f"{name} has no model"))
+            errors.append(MayBeLoading(f"{name} has no model (Ollama gets one only by `ollama pull`)"))
         else:
             found.update(names)
     if errors:

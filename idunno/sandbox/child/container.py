@@ -96,6 +96,7 @@ class SupervisedContainer:
         self._status: int | None = None
         self._ended = threading.Event()
         self.has_gpus = bool(plan.cards)
+        self.keeps_files = bool(plan.caches or plan.volume)
         self.threads_variable = ""
         self._responses = queue.SimpleQueue[bool]()
 

@@ -12,6 +12,7 @@ import asyncio
 import re
 import sys
 from collections import deque
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -32,6 +33,7 @@ from idunno.runtimes.upstream.load import relayed
 from idunno.runtimes.upstream.relay import Relay
 from idunno.runtimes.web.container.app import ContainerApp
 from idunno.runtimes.web.container.connection import Address
+from idunno.runtimes.web.container.leftovers import LeftoverGuard
 from idunno.runtimes.web.container.starting import check_running
 
 ASK_AGAIN_S: Final = 0.25
@@ -66,13 +68,15 @@ class EngineRelay:
         self._relay = Relay(self._upstream, _key(engine, setup), loop)
         self._served: Served
 
-    def await_model(self, container: AppContainer, deadline_s: float) -> None:
-        """Raises ModelFailed."""
+    def await_model(self, container: AppContainer, start: Sequence[str], deadline_s: float) -> None:
+        """`start`: as in LeftoverGuard. Raises ModelFailed."""
+        may_take_leftover = container.keeps_files and not self._upstream.model
+        on_list = LeftoverGuard(self._address, start).check if may_take_leftover else None
         told = ""
         while True:
             left_s = deadline_s - timeouts.load_clock_s()
             try:
-                self._served = checked(self._relay, self._upstream, max(ASK_AGAIN_S, left_s))
+                self._served = checked(self._relay, self._upstream, max(ASK_AGAIN_S, left_s), on_list)
                 return
             except ModelFailed as error:
                 if not isinstance(error, MayBeLoading) and self._address in container.listening():

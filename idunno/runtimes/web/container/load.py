@@ -16,6 +16,7 @@ import uvloop
 from idunno.base.open_files import raise_limit
 from idunno.models.hosted.access import PORTS_VARIABLE
 from idunno.models.hosted.containers import Container
+from idunno.models.hosted.devices import UNOPENED
 from idunno.models.hosted.downloads import FETCHED_VARIABLE, OFFLINE_VARIABLE
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.kinds.run_files import RunFiles
@@ -38,10 +39,6 @@ _NEEDS_A_HOST: Final = (
     "its pages link to paths that begin with /, which a browser does not find below /web/: "
     "open them at the address with `.localhost`, or at a host name (`idunno domain set DOMAIN`)"
 )
-_ON_CPU: Final = (
-    "no process of the container has opened its GPU, so it may compute on the CPU: unless the app opens it later, "
-    "use an image that is built with CUDA, and see `idunno logs` for why it finds no device"
-)
 
 
 def load_container(setup: Setup, settings: Container, container: AppContainer) -> Predictor:
@@ -60,9 +57,9 @@ def load_container(setup: Setup, settings: Container, container: AppContainer) -
     warnings = _warnings(server, setup, settings)
     if files.launch.engine is not None:
         relay = EngineRelay(files.launch.engine, setup, server.address, loop)
-        relay.await_model(container, deadline_s)
+        relay.await_model(container, [*settings.command, *setup.variables.values()], deadline_s)
         if container.ignores_its_gpus():
-            warnings.append(_ON_CPU)
+            warnings.append(UNOPENED)
         predictor = relay.predictor(ContainerApp(container, server.address, setup, loop))
         return replace(predictor, warnings=warnings, port=server.address[1])
     app, route = ContainerApp(container, server.address, setup, loop), files.launch.route
@@ -70,7 +67,7 @@ def load_container(setup: Setup, settings: Container, container: AppContainer) -
         choose_name(app, route, setup.hosts)
     fields = checked_fields(app, route, warnings) if route and setup.signature is None else {}
     if container.ignores_its_gpus():
-        warnings.append(_ON_CPU)
+        warnings.append(UNOPENED)
     return replace(predictor_of(app, route, fields, warnings), port=server.address[1])
 
 

@@ -5,10 +5,14 @@ import pytest
 import idunno
 from idunno.base.errors import InvalidArgument
 from idunno.client.deploy.containers import container_plan, version_fingerprint
+from idunno.client.deploy.dropping import check_kept_model
 from idunno.client.deploy.request import DeployRequest
+from idunno.models.hosted.containers import Container
+from idunno.models.kinds.launch import Launch
 from idunno.models.kinds.repositories import Choices
-from idunno.models.kinds.upstream import Engine
+from idunno.models.kinds.upstream import Engine, starts_model
 from idunno.planner.builds.versions import container_version
+from idunno.planner.runs.options import ProjectOptions
 
 IMAGE = "image:maker/engine"
 
@@ -22,6 +26,33 @@ def test_a_task_is_part_of_the_version_and_needs_new_workers():
     assert engine.run_files.launch.engine == Engine(("text-generation", "text-ranking"), batch_requests=64)
     assert (app.run_files.launch.engine, app.machine_version, engine.machine_version) == (None, 9, 10)
     assert len({version_fingerprint(one, "") for one in (plan(), plan("chat"), plan("chat", model="a"))}) == 3
+
+
+@pytest.mark.parametrize(
+    ("start", "is_asked_for"),
+    [
+        ("small", True),
+        ("--model=small:latest", True),
+        ("ollama serve & ollama pull 'small' && wait", True),
+        ("ollama pull small:8b", False),
+        ("ollama pull smaller", False),
+        ("ollama pull large && ollama rm small", False),
+    ],
+)
+def test_a_start_asks_for_a_model_only_by_its_whole_name(start, is_asked_for):
+    assert starts_model([start], "small") == starts_model([start], "small:latest") == is_asked_for
+
+
+def test_a_kept_option_is_refused_only_if_the_start_has_left_its_model():
+    def check(old, **new):
+        launch = Launch(container=Container("", "amd64", flags=(("--command", old),)))
+        check_kept_model(ProjectOptions(choices=Choices("chat", options={"model": "a"}), **new), launch)
+
+    check("ollama pull a", command="ollama pull a && wait")
+    check("ollama pull a", command="start", env={"MODEL": "a"})
+    check("start", command="start --faster")
+    with pytest.raises(InvalidArgument, match="--option model"):
+        check("ollama pull a", command="ollama pull b")
 
 
 @pytest.mark.parametrize(

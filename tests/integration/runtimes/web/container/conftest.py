@@ -27,7 +27,7 @@ class FakeContainer:
     """An AppContainer that runs Python, with its port as the last argument."""
 
     linked_ports = ()
-    has_gpus = False
+    has_gpus = keeps_files = False
     threads_variable = ""
 
     def __init__(self):

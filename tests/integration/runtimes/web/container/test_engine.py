@@ -70,6 +70,28 @@ def test_an_engine_that_loads_is_awaited(engine, container, loading):
     assert (facts(container)["prompts"], signature.warnings) == (["Hello"], ())
 
 
+@pytest.mark.parametrize(
+    ("keeps_files", "variables", "options"),
+    [
+        (False, {"OLLAMA": ""}, {}),
+        (True, {}, {}),
+        (True, {"OLLAMA": "", "LOADING": "empty"}, {}),
+        (True, {"OLLAMA": "", "MODEL": "maker/tiny"}, {}),
+        (True, {"OLLAMA": ""}, {"model": "maker/tiny"}),
+    ],
+    ids=["no cache", "another engine", "downloaded now", "named by its start", "named by the option"],
+)
+def test_a_model_that_can_be_no_leftover_is_taken(engine, container, keeps_files, variables, options):
+    container.keeps_files = keeps_files
+    assert engine(variables=variables, **options).signature.source == "openai:maker/tiny"
+
+
+def test_what_ollama_has_in_its_cache_is_not_taken_for_the_new_model(engine, container):
+    container.keeps_files = True
+    with pytest.raises(ModelFailed, match="--option model"):
+        engine(variables={"OLLAMA": "", "MODEL": "maker/large"})
+
+
 def test_a_model_that_never_appears_fails_within_the_load_timeout(engine):
     with pytest.raises(ModelFailed, match=r"has no model other: it has maker/tiny; .* --load-timeout"):
         engine(toml="load_timeout = 3", model="other")
