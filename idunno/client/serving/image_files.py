@@ -21,11 +21,10 @@ from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.images.config import slow_transfer_s
 from idunno.models.images.image import KnownLayers, Layer, SavedImage
 from idunno.models.images.paths import LAYER_LIST_PATH, config_path, layer_path
-from idunno.models.images.room import ImageSizes
 from idunno.models.kinds import size_text
 from idunno.scheduler.api.applications import StoredModel
 from idunno.scheduler.api.calls import FileVersion
-from idunno.scheduler.api.containers import CHECK_IMAGE_ROOM, CheckImageRoom
+from idunno.scheduler.api.containers import CHECK_IMAGE_ROOM, CheckImageRoom, ImageSizes
 from idunno.sdfs.client.upload import Source
 from idunno.sdfs.core.api import REUSE, Reuse
 

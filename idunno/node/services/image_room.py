@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import shutil
+import os
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
@@ -11,11 +11,11 @@ from idunno.base.ids import check_label
 from idunno.base.tasks import in_thread
 from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.schema.records import COPIES_WANTED
-from idunno.models.images.room import DiskRoom, why_no_room
 from idunno.node.system.context import NodeContext
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.scheduler.api.containers import CHECK_IMAGE_ROOM, CheckImageRoom
 from idunno.scheduler.core.placement.free_cards import present_nodes_for
+from idunno.scheduler.core.placement.image_room import DiskRoom, why_no_room
 from idunno.wire.calls import Call, Empty, Method, Role, left_s
 
 if TYPE_CHECKING:
@@ -53,6 +53,7 @@ class ImageRoom:
         present = images.digests() if images else set()
         missing = sum(size for digest, size in layers.items() if digest not in present)
         removable = images.removable_bytes(call.request.model, layers) if images else 0
-        disk = await in_thread(shutil.disk_usage, self._sandboxes.directory)
+        disk = await in_thread(os.statvfs, self._sandboxes.directory)
+        free, total = disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize
         floor_bytes = self._sandboxes.limits.store_floor_bytes
-        return DiskRoom(disk.free, disk.total, floor_bytes, load_bytes(missing, missing) if missing else 0, removable)
+        return DiskRoom(free, total, floor_bytes, load_bytes(missing, missing) if missing else 0, removable)

@@ -8,7 +8,6 @@ import msgspec
 
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.replication import WorkerCounts
-from idunno.models.images.room import ImageSizes
 from idunno.wire.calls import Empty, Method, Role
 
 TRIALS_S: Final = 15.0
@@ -28,6 +27,16 @@ class ContainerWorkers(msgspec.Struct, frozen=True):
 
     by_architecture: dict[str, int]
     causes_outage: bool = False  # as in ModelInfo
+
+
+class ImageSizes(msgspec.Struct, frozen=True):
+    """What an image is about to take."""
+
+    layers: dict[str, int]  # the bytes of each, by digest
+    sent_bytes: int  # of the layers that the file store lacks
+    # The client's temporary archive, which it deletes before the load, and the size of that disk.
+    export_bytes: int = 0
+    export_disk_bytes: int = 0
 
 
 class CheckImageRoom(msgspec.Struct, frozen=True):

@@ -16,7 +16,7 @@ def test_a_lost_state_is_listed_while_the_app_is_deployed():
     world.deployed()
     [record] = world.machine.registry.models()
     proofs.agent.lost_states.return_value = [(record.model, ProcessEnd(1, 7, "memory", "blog needed it", 5.0, True))]
-    node = SimpleNamespace(machine=world.machine, driver=SimpleNamespace(problem=""))
+    node = SimpleNamespace(machine=world.machine, driver=SimpleNamespace(problem=""), channels=())
     own = OwnReport("n1", SimpleNamespace(shortage=str), node, proofs, MagicMock(), None)
     [problem] = own.current().problems
     assert (problem.level, problem.model, problem.kind in REPORTED_KINDS) == ("soon", record.model, True)

@@ -3,7 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from idunno.models.images.room import DiskRoom, ImageSizes, why_no_room
+from idunno.scheduler.api.containers import ImageSizes
+from idunno.scheduler.core.placement.image_room import DiskRoom, why_no_room
 
 GB = 10**9
 IMAGE = ImageSizes({"layer": 30 * GB}, sent_bytes=30 * GB)

@@ -1,6 +1,6 @@
 """Whether the disks of a cluster have room for an image, before its upload.
 
-The figures are lower bounds, so that no deploy is refused that would succeed. A worker checks again
+The needs are lower bounds, so that no deploy is refused that would succeed. A worker checks again
 when it loads the image.
 """
 
@@ -12,19 +12,10 @@ from typing import Final
 import msgspec
 
 from idunno.base.text import some_of
-from idunno.models.kinds import size_text
+from idunno.scheduler.api.containers import ImageSizes
+from idunno.scheduler.core.placement.load_costs import format_size
 
 NODES_SHOWN: Final = 3
-
-
-class ImageSizes(msgspec.Struct, frozen=True):
-    """What an image is about to take."""
-
-    layers: dict[str, int]  # the bytes of each, by digest
-    sent_bytes: int  # of the layers that the file store lacks
-    # The client's temporary archive, which it deletes before the load, and the size of that disk.
-    export_bytes: int = 0
-    export_disk_bytes: int = 0
 
 
 class DiskRoom(msgspec.Struct, frozen=True):
@@ -42,7 +33,7 @@ def why_no_room(image: ImageSizes, disks: Mapping[str, DiskRoom | None], workers
     `workers`: those that would run the image. `copies`: how many the file store makes."""
     known = {name: disk for name, disk in disks.items() if disk is not None}
     if len(known) == len(disks) and (room := sum(map(_store_room, known.values()))) < image.sent_bytes:
-        sizes = f"{size_text(image.sent_bytes)}, and the nodes have at most {size_text(room)}"
+        sizes = f"{format_size(image.sent_bytes)}, and the nodes have at most {format_size(room)}"
         return f"its new layers have {sizes} free beyond their reserves"
     shortages = []
     for name in sorted(workers):
@@ -52,7 +43,7 @@ def why_no_room(image: ImageSizes, disks: Mapping[str, DiskRoom | None], workers
         needed, free = disk.load_bytes + image.sent_bytes * gets_copy, _free_at_load(image, disk)
         if needed <= free:
             return ""
-        shortages.append(f"{name} needs {size_text(needed)} of free disk space, and has {size_text(free)}")
+        shortages.append(f"{name} needs {format_size(needed)} of free disk space, and has {format_size(free)}")
     return f"no worker has room to load it: {some_of(shortages, NODES_SHOWN)}" if shortages else ""
 
 
