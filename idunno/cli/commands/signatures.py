@@ -32,9 +32,9 @@ from idunno.features.discarded.client.words import set_lines
 from idunno.features.drift import cli as drift
 from idunno.features.execution import cli as hints
 from idunno.features.execution.api import ModelParts
+from idunno.features.gpus.client import warn_of_unopened_gpus
 from idunno.features.gpus.core.findings import described
 from idunno.features.life_cycle import cli as life_cycle
-from idunno.features.machines.client import warn_of_unopened_gpus
 from idunno.features.refusals.client import command_advice, sandbox_warnings
 from idunno.features.replicas.client import HOW_TO_REPLICATE
 from idunno.models.batching import Mode

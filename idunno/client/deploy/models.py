@@ -16,7 +16,7 @@ from idunno.client.deploy.setup_progress import reporting_setup
 from idunno.client.serving.applications import applications_calling
 from idunno.client.serving.model_files import new_owner_in_words, owner_of
 from idunno.features.config.client import config_of, stored_config
-from idunno.features.machines.client import warn_of_unopened_gpus
+from idunno.features.gpus.client import warn_of_unopened_gpus
 from idunno.features.streams.api import STREAMS
 from idunno.features.volumes.client import await_last_copy, volumes_of
 from idunno.models.hosted.needs import StatedNeeds

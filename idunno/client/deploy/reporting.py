@@ -15,6 +15,7 @@ from idunno.client.deploy.request import Listener, Rollout
 from idunno.client.serving.applications import applications_calling
 from idunno.client.serving.model_files import new_owner_in_words
 from idunno.client.serving.signatures import deploy_notices, stored_signature, vectors_notice
+from idunno.features.gpus.client import warn_of_unopened_gpus
 from idunno.features.machines import client as machines
 from idunno.features.refusals.client import refusals_of
 from idunno.features.replay.core import fails_all, in_words, needs_warning
@@ -47,7 +48,7 @@ async def report_version(
     if text := await machines.gpu_warning(client, info, deadline):
         listener.warn(text)
     if len(info.replicas) > 1:  # the signature has only the warnings of the first
-        await machines.warn_of_unopened_gpus(client, info, listener.warn)
+        await warn_of_unopened_gpus(client, info, listener.warn)
 
     before = info.replay.against if info.replay is not None else await _predecessor(client, info, deadline)
     if before and signature is not None and (signature.endpoints or signature.task):

@@ -6,12 +6,11 @@ from collections.abc import Callable
 from typing import Final
 
 from idunno.base.errors import Conflict, Incompatible, InvalidArgument, PermissionDenied
-from idunno.base.text import some_of
 from idunno.client.connection.base import Base, Deadline
 from idunno.features.gpus.api import MODEL_DEVICES, AskDevices
 from idunno.models.findings import Gain, Refusal
 from idunno.models.hosted.containers import CONTAINERS_SINCE, own_architecture
-from idunno.models.hosted.devices import RESERVATIONS_SINCE, UNOPENED, why_not_on_gpu
+from idunno.models.hosted.devices import RESERVATIONS_SINCE, why_not_on_gpu
 from idunno.models.hosted.needs import CPU, GPU, NEEDS_SINCE, Needs, StatedNeeds
 from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.hosted.web import WEB
@@ -101,12 +100,6 @@ def notice(info: ModelInfo, given: StatedNeeds, stated: StatedNeeds) -> str:
     if needs.gpu:
         options.append("`--device cpu`")
     return f"version {info.version} requires {needs}, as {source}; to change that, deploy with {' or '.join(options)}"
-
-
-async def warn_of_unopened_gpus(client: Base, info: ModelInfo, warn: Callable[[str], None]) -> None:
-    """Call it once the version has loaded."""
-    if info.gpus and (nodes := (await client._call(MODEL_DEVICES, AskDevices(info.model, info.version))).unopened_on):
-        warn(f"warning: on {some_of(nodes)}, {UNOPENED}")
 
 
 async def gpu_warning(client: Base, info: ModelInfo, deadline: Deadline) -> str:

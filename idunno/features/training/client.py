@@ -13,7 +13,6 @@ from idunno.base.errors import Cancelled, DeadlineExceeded, IdunnoError, Invalid
 from idunno.base.ids import begun_by, check_label
 from idunno.client.connection.base import TRANSFER_S, Base, new_request
 from idunno.client.serving.model_files import discard_model, displaced_owner, new_owner_in_words, put_model
-from idunno.client.serving.stored import serving_version
 from idunno.features.config.client import config_for_deploy
 from idunno.features.training.api import (
     CANCEL_TRAINING,
@@ -160,6 +159,8 @@ class Trainings(Base):
 
 async def app_version(client: Base, model: str) -> int:
     """The version of the web app that a training of this name would replace; 0: there is none."""
+    from idunno.client.serving.stored import serving_version  # it would slow every command
+
     serving = await serving_version(client, model)
     if serving is None or serving.runtime != WEB or serving.has_failed_to_start:
         return 0
