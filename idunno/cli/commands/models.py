@@ -105,6 +105,8 @@ def undeploy(name: str, if_unused: bool, delete_volume: bool, dry_run: bool, yes
         note(lines)
         if not has_only_settings(planned):
             note("`idunno export --models DIR` keeps a copy of the serving version")
+        if planned.files:
+            note(f"`idunno stop {name}` and `idunno volume get {name} FOLDER --discarded` save those files")
         delete_volume = VOLUME in planned.also_deleted
         if delete_volume:
             note(f"`idunno volume get {name} FOLDER` saves the files of its volume")

@@ -92,7 +92,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         parts = await parts_of(cluster, found) if found.in_place or may_run_code else ModelParts()
         fetched, fetched_json = await _fetched(cluster, found) if may_run_code else ([], {})
         warnings = await sandbox_warnings(cluster, found.model, found.version) if may_run_code else []
-        sets = await report_of(cluster, found.model) if may_run_code else DiscardedReport()
+        sets = await report_of(cluster, found.model) if app or config.volumes else DiscardedReport()
         warnings += map(Finding.plain, () if config.ephemeral else set_lines(found.model, sets))
         unopened: list[str] = []
         await warn_of_unopened_gpus(cluster, info, unopened.append)

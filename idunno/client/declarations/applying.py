@@ -147,7 +147,9 @@ async def _undeploy_steps(cluster: Client, deployed: Collection[str], kept: set[
                 f"or run `idunno undeploy {name} --delete-volume`"
             )
         if stored.owner == me:
-            planned.append(removals.removal_of(stored, await config_of(cluster, name)))
+            planned.append(
+                await removals.with_files(cluster, removals.removal_of(stored, await config_of(cluster, name)))
+            )
     for name, owner in (await claimed_names(cluster, deployed)).items():
         if owner == me and name not in kept:
             planned.append(removals.of_settings(name))

@@ -401,8 +401,9 @@ class Models(Base):
 
         Nothing goes to the trash. With `if_unused`, raises Conflict if an application, a stream, a
         link or a schedule that you can see calls the model. With `dry_run`, nothing changes. `told`
-        is called with a summary, which by default is logged if something breaks. A model with a
-        volume is refused without `delete_volume`. Raises NotFound, PermissionDenied, Conflict.
+        is called with a summary, which by default is logged if something breaks, or files
+        outside a volume go. A model with a volume is refused without `delete_volume`. Raises
+        NotFound, PermissionDenied, Conflict.
 
         >>> (await cluster.undeploy("digits")).applications
         """
@@ -413,7 +414,7 @@ class Models(Base):
         if not dry_run:
             delete_volume = delete_volume and removals.VOLUME in removal.also_deleted
             await self._change_routes(UNDEPLOY, UndeployModel(model, new_request(), delete_volume))
-            (told or (log.warning if users else log.info))(removals.in_words(removal))
+            (told or (log.warning if users or removal.files else log.info))(removals.in_words(removal))
         return removal
 
     async def _removal(self, model: str) -> Removal:
@@ -431,9 +432,10 @@ class Models(Base):
         schedules, models = (await compat.schedules(self)).schedules, {one.model: one for one in await self.models()}
         has_volume = bool(await volumes_of(self, model))
         links = await compat.linked_from(self, stored, models.values())
-        return removals.removal_of(
+        removal = removals.removal_of(
             stored, name.config, applications, streams, schedules, models, has_volume=has_volume, links=links
         )
+        return await removals.with_files(self, removal)
 
     async def models(self, *, own: bool = False) -> list[ModelInfo]:
         """List the models, sorted by name.

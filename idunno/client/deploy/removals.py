@@ -5,9 +5,12 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from idunno.base.errors import Conflict
 from idunno.base.ids import application_named
 from idunno.base.text import some_of
+from idunno.client.connection.base import Base
 from idunno.features.schedules.api import ScheduleSpec
 from idunno.features.streams.api import StreamSpec
 from idunno.models.hosted.config import ModelConfig
@@ -58,12 +61,20 @@ def removal_of(
     return Removal(model, stored.versions, also_deleted, list(applications), callers, scheduled, list(links))
 
 
+async def with_files(client: Base, removal: Removal) -> Removal:
+    """With the files that its app has written outside a volume."""
+    from idunno.features.discarded.client.endings import files_of  # it would slow other commands
+
+    return replace(removal, files=await files_of(client, removal.model))
+
+
 def deleted_in_words(removal: Removal) -> str:
     if has_only_settings(removal):
         return "its settings"
     numbers = list(map(str, removal.versions))
     versions = f"version{'s' * (len(numbers) > 1)} {some_of(numbers, 12)}" if numbers else "all versions"
-    return versions + (f", with its {' and '.join(removal.also_deleted)}" if removal.also_deleted else "")
+    parts = [*removal.also_deleted, *([f"files outside a volume ({some_of(removal.files)})"] if removal.files else [])]
+    return versions + (f", with its {' and '.join(parts)}" if parts else "")
 
 
 def users_in_words(removal: Removal) -> str:

@@ -9,9 +9,6 @@ import msgspec
 from idunno.base.structs import AsDataclass
 from idunno.wire.calls import Empty, Method, Role
 
-FILES_MAX: Final = 16
-"""Of the names in one message."""
-
 
 class DiscardedSet(msgspec.Struct, AsDataclass, frozen=True):
     """The files of one ended process, which its node has kept."""

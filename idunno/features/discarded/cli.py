@@ -75,14 +75,15 @@ def before_down(directory: Path, *, yes: bool) -> None:
 
 def get_sets(name: str, folder: Path) -> None:
     """`idunno volume get --discarded`."""
+    from idunno.models.hosted.changed_files import listed
+
     sets = work(lambda cluster: cluster.get_discarded(name, folder))
 
     def show() -> None:
         for one in sets:
             facts = f"version {one.version}, ended on {one.node} at {one.ended[:19]}Z, {render.size(one.size)}"
             click.echo(f"saved {folder / one.name}: {facts}")
-            for file in one.files:
-                click.echo(f"  changed: {render.printable(file)}")
+            click.echo(f"  changed: {render.printable(listed(one.files))}")
 
     result(sets, show)
     note("to give them to the app again, see `idunno docs discarded-files`")

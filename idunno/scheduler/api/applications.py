@@ -238,6 +238,7 @@ class Removal(msgspec.Struct, AsDataclass, frozen=True):
     streams: list[str]  # those that call it, or one of these applications
     schedules: list[str] = []  # those that run it; only admins see other users'
     links: list[str] = []  # the deployments that have a link to it
+    files: list[str] = []  # a few of those that it has written outside a volume
 
 
 class ConfigureModel(msgspec.Struct, frozen=True):

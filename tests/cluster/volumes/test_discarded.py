@@ -193,7 +193,7 @@ def test_sets_are_only_for_those_who_may_have_the_secrets_of_their_version(clust
         assert len(alice.get_discarded(app.name, tmp_path / "of-alice")) == len(os.listdir(tmp_path / "of-alice")) == 2
 
         app.add()
-        alice.undeploy(app.name, delete_volume=True)
+        assert "wal.db" in alice.undeploy(app.name, delete_volume=True).files
         bob.deploy(app.name, app.project, web="app:app")
         assert bob.discarded(app.name) == []
         bob.undeploy(app.name)

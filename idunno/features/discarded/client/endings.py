@@ -18,6 +18,7 @@ from idunno.models.hosted.changed_files import is_within, listed, volumes_for
 from idunno.models.hosted.config import ModelConfig
 
 REPORT_S: Final = 10.0
+FILES_MAX: Final = 16
 Warn = Callable[[str], None]
 Found = Callable[[Finding], None]
 
@@ -116,7 +117,7 @@ async def files_of(client: Base, model: str) -> list[str]:
     """A few of the files outside a volume that its processes and sets have."""
     (changes, _), report = await asyncio.gather(changed_files(client, model), report_of(client, model))
     of_sets = [file for one in report.sets if one.is_kept for file in one.files or [one.name]]
-    return list(dict.fromkeys([*(file for one in changes for file in one.changed), *of_sets]))[: api.FILES_MAX]
+    return list(dict.fromkeys([*(file for one in changes for file in one.changed), *of_sets]))[:FILES_MAX]
 
 
 async def report_takeover(client: Base, model: str, name: str, inform: Warn, warn: Warn) -> None:
