@@ -18,7 +18,6 @@ from idunno.features.accuracy.client.methods import Labels
 from idunno.features.audit.client import Audit
 from idunno.features.config.client.methods import Configs
 from idunno.features.dashboard.client import Dashboard
-from idunno.features.discarded.client.methods import Discarded
 from idunno.features.doctor.client import Doctor
 from idunno.features.domain.client.methods import Domains
 from idunno.features.locations.client import Locations
@@ -50,7 +49,6 @@ class Client(
     Locations,
     Configs,
     Volumes,
-    Discarded,
     Secrets,
     Schedules,
     Owners,

@@ -11,7 +11,7 @@ from __future__ import annotations
 import typing as _typing
 
 from idunno.features.domain.api import DomainInfo as DomainInfo, HostInfo as HostInfo, ListenerInfo as ListenerInfo
-from idunno.features.discarded.api import DiscardedSet as DiscardedSet
+from idunno.features.volumes.api import DiscardedSet as DiscardedSet
 from idunno.features.volumes.api import VolumeInfo as VolumeInfo
 from idunno.features.volumes.api import VolumeCopyInfo as VolumeCopyInfo
 from idunno.features.schedules.client import DatasetOptions as DatasetOptions

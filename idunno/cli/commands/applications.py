@@ -12,10 +12,20 @@ import click
 from idunno.base.text import some_of
 from idunno.cli.common import owners, render
 from idunno.cli.common.deployed import show_deployed
-from idunno.cli.common.options import LOCAL, MODEL, TEXT, Duration, Section, command, group, repeated, settings
-from idunno.cli.common.running import agree, can_ask, note, protect_inputs, result, usage, work
+from idunno.cli.common.options import (
+    LOCAL,
+    MODEL,
+    TEXT,
+    Duration,
+    Section,
+    command,
+    group,
+    repeated,
+    settings,
+    yes_to_losses,
+)
+from idunno.cli.common.running import agree, can_ask, ending_work, note, protect_inputs, result, usage, work
 from idunno.features.canary.cli import NO_RULE, check_rule
-from idunno.features.discarded.cli import ending_work, yes_option
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -176,7 +186,7 @@ def app_rm(name: str) -> None:
     help="Do not promote it now: let the cluster promote or roll it back. RULE says how much worse it may be, such as "
     "errors=1%,latency=50%,accuracy=2%,time=10m; none removes the rule.",
 )
-@yes_option
+@yes_to_losses
 def promote(name: str, canary: int | None, rule: str | None, yes: bool) -> None:
     """Make the canary or shadow version of the model NAME the serving version. `idunno rollback
     NAME` aborts the rollout instead."""

@@ -36,11 +36,10 @@ from idunno.cli.common.project_options import (
     project_options,
     repeat_in_suggestions,
 )
-from idunno.cli.common.running import agree, can_ask, connect, note, result, usage
+from idunno.cli.common.running import LossPrompt, agree, can_ask, connect, note, result, usage, work
 from idunno.cli.common.wait_reason import WaitReason
 from idunno.cli.common.web_urls import WebUrls, web_urls
 from idunno.features.canary.cli import NO_RULE, check_rule
-from idunno.features.discarded.cli import ending_work
 
 if TYPE_CHECKING:
     from idunno.cli.common.bar import Bar
@@ -294,7 +293,7 @@ def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
 
     def attempt(*, must_answer: bool) -> tuple[ModelInfo, WebUrls]:
         request = _request(name, path, options, must_answer=must_answer)
-        return ending_work(lambda cluster: _deploy(cluster, request, terminal), yes=options["yes"])
+        return work(lambda cluster: _deploy(cluster, request, terminal))
 
     try:
         info, urls = attempt(must_answer=may_ask and not options["shadow"])
@@ -406,6 +405,7 @@ async def _deploy(cluster: Cluster, request: DeployRequest, terminal: _Terminal)
     from idunno.client.deploy.steps import run_deploy
 
     name = request.model
+    cluster._loss_prompt = prompt = LossPrompt(cluster, yes=not terminal.may_ask)
     with suppress(NotFound):  # the model is new
         if dropped := _dropped_options(await cluster.model_settings(name), request):
             note(f"the serving version has {dropped}: a new one does not inherit these, so repeat them to keep them")
@@ -413,7 +413,7 @@ async def _deploy(cluster: Cluster, request: DeployRequest, terminal: _Terminal)
             from idunno.features.discarded.client.endings import before_ending
 
             await before_ending(cluster, name, note)
-    cluster._confirm_loss = None  # nobody waits through a build for a prompt
+    prompt.stop_asking()  # nobody waits through a build for a prompt
     with render.bar(name, in_bytes=True) as bar:
         listener = Listener(
             told=terminal.tell,

@@ -14,8 +14,7 @@ from idunno.base.text import some_of
 from idunno.cli.common import attention, render
 from idunno.cli.common.options import NODE, Section, Until, command, settings
 from idunno.cli.common.places import full_path, named_cluster
-from idunno.cli.common.running import agree, can_ask, note, result, usage, work
-from idunno.features.discarded.cli import ending_work
+from idunno.cli.common.running import agree, can_ask, ending_work, note, result, usage, work
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster

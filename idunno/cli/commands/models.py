@@ -11,9 +11,8 @@ from idunno.base.errors import IdunnoError
 from idunno.cli.commands.deploy import deploy
 from idunno.cli.common import attention, render
 from idunno.cli.common.deployed import show_deployed
-from idunno.cli.common.options import ANY, BATCH, MODEL, Count, Section, command
-from idunno.cli.common.running import agree, can_ask, note, result, usage, work
-from idunno.features.discarded.cli import ending_work, yes_option
+from idunno.cli.common.options import ANY, BATCH, MODEL, Count, Section, command, yes_to_losses
+from idunno.cli.common.running import agree, can_ask, ending_work, note, result, usage, work
 from idunno.features.life_cycle import cli as life_cycle
 
 if TYPE_CHECKING:
@@ -26,7 +25,7 @@ NAMES_SHOWN: Final = 8
 @command("rollback", section=Section.MODELS, brief="go back one version", example="idunno rollback digits")
 @click.argument("name", type=MODEL)
 @click.option("--to", type=Count(min=1), metavar="V", help="The version to serve. [default: the previous one]")
-@yes_option
+@yes_to_losses
 def rollback(name: str, to: int | None, yes: bool) -> None:
     """Serve the previous version of the model NAME again, or abort its rollout.
 
@@ -39,7 +38,7 @@ def rollback(name: str, to: int | None, yes: bool) -> None:
 
 @command("restart", section=Section.MODELS, brief="restart a model", example="idunno restart digits")
 @click.argument("name", type=MODEL)
-@yes_option
+@yes_to_losses
 def restart(name: str, yes: bool) -> None:
     """Replace the processes of the model NAME one by one, and retry its failed workers now.
 
@@ -52,7 +51,7 @@ def restart(name: str, yes: bool) -> None:
 
 @command("stop", section=Section.MODELS, brief="stop a model", example="idunno stop digits")
 @click.argument("name", type=MODEL, required=False, metavar="NAME")
-@yes_option
+@yes_to_losses
 def stop(name: str | None, yes: bool) -> None:
     """End all processes of the model NAME, and release its GPUs, until `idunno start NAME`.
 

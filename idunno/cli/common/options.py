@@ -366,3 +366,6 @@ def command(name: str, *, example: str, **attributes: Any) -> Callable[[F], Comm
 
 def group(name: str, *, example: str, **attributes: Any) -> Callable[[F], Group]:
     return click.group(name, cls=Group, example=example, **attributes)
+
+
+yes_to_losses = click.option("--yes", is_flag=True, help="Do not ask before discarding files outside a volume.")

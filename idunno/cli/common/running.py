@@ -16,7 +16,7 @@ import sys
 import threading
 import time
 import warnings
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
@@ -241,18 +241,6 @@ def agree(prompt: str) -> None:
             decline()
 
 
-def choose(prompt: str, other: str) -> str:
-    """As `agree`, with a third answer. Returns "y" or that one."""
-    answers = click.Choice(["y", "yes", "n", "no", other], case_sensitive=False)
-    with _interruptible():
-        answer = click.prompt(
-            f"{prompt} [y/N/{other}]", "n", type=answers, show_default=False, show_choices=False, err=True
-        )
-    if answer in ("n", "no"):
-        decline()
-    return other if answer == other else "y"
-
-
 @contextlib.contextmanager
 def _interruptible() -> Iterator[None]:
     with contextlib.ExitStack() as stack:
@@ -260,6 +248,50 @@ def _interruptible() -> Iterator[None]:
             # Within `work`, Ctrl-C only cancels the task, which waits here for the reply.
             stack.callback(signal.signal, signal.SIGINT, signal.signal(signal.SIGINT, signal.default_int_handler))
         yield
+
+
+class LossPrompt:
+    """The prompt before a command discards an app's files, as in client/connection/base.py. One
+    that would undo a new path of the volume must not offer that."""
+
+    def __init__(self, cluster: Cluster, *, yes: bool, offers_volume: bool = True) -> None:
+        self._cluster, self._may_ask, self._offers_volume = cluster, can_ask() and not yes, offers_volume
+        self.asked: set[str] = set()
+
+    def ask(self, model: str, paths: Sequence[str]) -> bool:
+        """Raises Exit if the user declines."""
+        self.asked.add(model)
+        prompt = f"Go on without these files of {model}?"
+        if not self._may_ask:
+            return False
+        if not (paths and self._offers_volume):
+            agree(prompt)
+            return False
+        note(f"answer v to keep them: that first gives it a volume with {', '.join(paths)}, which takes them over")
+        answers = click.Choice(["y", "yes", "n", "no", "v"], case_sensitive=False)
+        with _interruptible():
+            answer = click.prompt(
+                f"{prompt} [y/N/v]", "n", type=answers, show_default=False, show_choices=False, err=True
+            )
+        if answer in ("n", "no"):
+            decline()
+        return bool(answer == "v")
+
+    def stop_asking(self) -> None:
+        self._may_ask = False
+
+    async def add_volume(self, model: str, paths: Sequence[str]) -> None:
+        await self._cluster.set_config(model, volumes=paths, told=note)
+
+
+def ending_work(body: Callable[[Cluster], Awaitable[T]], *, yes: bool, offers_volume: bool = True) -> T:
+    """As `work`, for a command that may end an app's process. A terminal is asked first."""
+
+    async def asking(cluster: Cluster) -> T:
+        cluster._loss_prompt = LossPrompt(cluster, yes=yes, offers_volume=offers_volume)
+        return await body(cluster)
+
+    return work(asking)
 
 
 def decline() -> NoReturn:

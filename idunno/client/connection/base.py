@@ -9,7 +9,7 @@ import asyncio
 import logging
 import uuid
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from idunno.base.compat import is_quorum_lost
 from idunno.base.errors import DeadlineExceeded, IdunnoError, Incompatible, NoQuorum
@@ -77,12 +77,21 @@ class Deadline:
         return max(0.001, round(left_s, 3))  # rounded, because users see it
 
 
+class LossPrompt(Protocol):
+    """A command's prompt before an app's files are discarded."""
+
+    asked: set[str]  # the models; a command warns of each once
+
+    def ask(self, model: str, paths: Sequence[str]) -> bool:
+        """Whether the user wants a volume with these paths, if there are any. Raises to refuse."""
+        ...
+
+    async def add_volume(self, model: str, paths: Sequence[str]) -> None: ...
+
+
 class Base:
     _may_build = False  # whether a deploy may use this machine's Podman or Docker; never in a gateway
-    _confirm_loss: Callable[[str, Sequence[str]], bool] | None = None
-    """A command's prompt before an app's files are discarded. It gets the model and the paths of
-    a volume to offer, returns whether the user wants that, and raises to refuse."""
-    _losses_agreed: frozenset[str] = frozenset()  # the models for which it has been asked
+    _loss_prompt: LossPrompt | None = None  # only a command has one
 
     def __init__(self, session: Session, files: FileClient, timeout_s: float | None) -> None:
         self.session = session

@@ -8,9 +8,8 @@ from typing import TYPE_CHECKING, TypedDict, Unpack, cast
 import click
 
 from idunno.cli.common import project_options, render
-from idunno.cli.common.options import LOCAL, TEXT, Count, Section, command, repeated
-from idunno.cli.common.running import note, result, work
-from idunno.features.discarded.cli import ending_work, yes_option
+from idunno.cli.common.options import LOCAL, TEXT, Count, Section, command, repeated, yes_to_losses
+from idunno.cli.common.running import ending_work, note, result, work
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -117,7 +116,7 @@ class _Changes(TypedDict, total=False):
 )
 @click.option("--allow-images", is_flag=True, help="Let its owners, such as CI, deploy containers. For admins.")
 @repeated("--unset", metavar="KEY", help="Remove a setting, such as memory or env.THRESHOLD. May be repeated.")
-@yes_option
+@yes_to_losses
 def config(model: str, yes: bool, **options: Unpack[_Changes]) -> None:
     """Show or change the settings of the model NAME, which outlast its deploys.
 

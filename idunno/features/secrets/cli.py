@@ -8,9 +8,8 @@ import click
 
 from idunno.base.text import document_text
 from idunno.cli.common import render
-from idunno.cli.common.options import TEXT, Section, group
-from idunno.cli.common.running import note, result, usage, work
-from idunno.features.discarded.cli import ending_work, yes_option
+from idunno.cli.common.options import TEXT, Section, group, yes_to_losses
+from idunno.cli.common.running import ending_work, note, result, usage, work
 from idunno.models.hosted.variables import BYTES_MAX, check_name
 
 
@@ -21,7 +20,7 @@ def secret() -> None:
 
 @secret.command("set", example="idunno secret set DATABASE_URL", context_settings={"allow_extra_args": True})
 @click.argument("name", type=TEXT)
-@yes_option
+@yes_to_losses
 def set_secret(name: str, yes: bool) -> None:
     """Set the secret NAME, from a prompt or from standard input.
 
@@ -64,7 +63,7 @@ def ls() -> None:
 @secret.command("rm", example="idunno secret rm DATABASE_URL")
 @click.argument("name", type=TEXT)
 @click.option("--force", is_flag=True, help="Also if a running version uses it. That fails until it is set again.")
-@yes_option
+@yes_to_losses
 def rm(name: str, force: bool, yes: bool) -> None:
     """Remove the secret NAME."""
     ending_work(lambda cluster: cluster.remove_secret(name, force=force), yes=yes)

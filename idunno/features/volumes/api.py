@@ -43,6 +43,21 @@ class VolumeInfo(msgspec.Struct, AsDataclass, frozen=True):
     copies_limit: int = 0  # bytes; three copies stay in any case
 
 
+class DiscardedSet(msgspec.Struct, AsDataclass, frozen=True):
+    """The files of one ended process, which its node has kept."""
+
+    name: str  # also that of its subfolder
+    version: int
+    node: str
+    ended: str  # ISO 8601, in UTC
+    size: int  # bytes
+    files: list[str] = []  # a few that it has changed, and that no volume has; only if `is_readable`
+    is_readable: bool = True  # False: its version has a GPU or another user's secrets
+    taken_over: list[str] = []  # its paths that the volume has
+    is_kept: bool = True  # its files can be fetched
+    not_kept: str = ""  # why they are lost; "": they are kept, or the volume has them all
+
+
 class ListVolumes(msgspec.Struct, frozen=True):
     model: str = ""  # "": all of the caller's
     after: str = ""

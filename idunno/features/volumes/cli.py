@@ -11,8 +11,7 @@ import click
 from idunno.base.text import escaped
 from idunno.cli.common import render
 from idunno.cli.common.options import LOCAL, MODEL, NODE, Count, Section, group
-from idunno.cli.common.running import agree, can_ask, note, result, usage, work
-from idunno.features.discarded.cli import ending_work, get_sets
+from idunno.cli.common.running import agree, can_ask, ending_work, note, result, usage, work
 from idunno.features.volumes.core.words import FLAWS, age, in_words
 from idunno.models.hosted.sizes import exact_size
 
@@ -57,6 +56,8 @@ def get(name: str, folder: Path, copy: int | None, discarded: bool) -> None:
     if discarded and copy:
         raise usage("discarded files are no copy of a volume: give --discarded or --copy")
     if discarded:
+        from idunno.features.discarded.cli import get_sets
+
         get_sets(name, Path(folder))
         return
     saved = work(lambda cluster: cluster.get_volume(name, folder, copy=copy or 0))

@@ -102,7 +102,7 @@ class Jobs:
             _remove(path)
 
     def changes(self, since_ns: int, taken: list[str]) -> tuple[int, list[Change]]:
-        return discarded.changes_in(self._files, since_ns, taken)
+        return discarded.changes_in(self._files, since_ns, taken, is_layer=self._root_id is not None)
 
     def take_back(self) -> None:
         self.remove_leftovers()  # no later helper has the rights

@@ -142,7 +142,8 @@ class Meter:
             nonlocal stored
             for path, found in self._written():
                 stored += found.st_blocks * 512 + ENTRY_BYTES
-                yield change_of(path, found, f"{self._first}/root{path}")
+                if found.st_size:
+                    yield change_of(path, found, f"{self._first}/root{path}")
 
         listed = most_telling(one for one in changes() if one is not None and one.path not in self._kept)
         self._stored_bytes = stored

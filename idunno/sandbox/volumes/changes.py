@@ -32,10 +32,10 @@ class Change(NamedTuple):
 
 def change_of(path: str, status: os.stat_result, readable: str) -> Change | None:
     """None unless the file has data. `readable`: where this process can open it."""
-    if not (stat.S_ISREG(status.st_mode) and status.st_size and is_data(path)) or path.startswith(_RUNTIME):
+    if not (stat.S_ISREG(status.st_mode) and is_data(path)) or path.startswith(_RUNTIME):
         return None
     if path.endswith(SQLITE_WAL):
-        return Change(status.st_ctime_ns, path.removesuffix(SQLITE_WAL), is_database=True)
+        return Change(status.st_ctime_ns, path.removesuffix(SQLITE_WAL), is_database=True) if status.st_size else None
     return Change(status.st_ctime_ns, path, status.st_size % PAGE_BYTES_MIN == 0 and is_database_file(readable))
 
 

@@ -36,15 +36,16 @@ def tidy(folder: Path, foreign: Sequence[str]) -> list[Path]:
     return [*others, *(files / name for name in foreign if os.path.lexists(files / name))]
 
 
-def changes_in(files: Path, since_ns: int, taken: Sequence[str]) -> tuple[int, list[Change]]:
+def changes_in(files: Path, since_ns: int, taken: Sequence[str], *, is_layer: bool = False) -> tuple[int, list[Change]]:
     """The size of the files with data that were written after that time, and the most telling of
-    them. Those in the `taken` paths do not count."""
+    them. Those in the `taken` paths do not count, nor do a container's empty ones."""
     prefixes, size = tuple(f"{path}/" for path in taken), 0
 
     def changes() -> Iterator[Change]:
         nonlocal size
         for path, status, _ in trees.walk(files):
-            change = change_of(path, status, f"{files}/{path}") if status.st_ctime_ns > since_ns else None
+            counts = status.st_ctime_ns > since_ns and (status.st_size or not is_layer)
+            change = change_of(path, status, f"{files}/{path}") if counts else None
             if change is not None and not f"{change.path}/".startswith(prefixes):
                 size += status.st_size
                 yield change

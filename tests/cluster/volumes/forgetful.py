@@ -51,7 +51,10 @@ def notes(_):
 def grow(megabytes):
     ballast.append(b"x" * int(megabytes) * 10**6)
 
-STEPS = {"add": add, "notes": notes, "grow": grow, "crash": lambda _: os.kill(os.getpid(), 9)}
+def fill(megabytes):
+    pathlib.Path("large.bin").write_bytes(b"x" * int(megabytes) * 10**6)
+
+STEPS = {"add": add, "fill": fill, "notes": notes, "grow": grow, "crash": lambda _: os.kill(os.getpid(), 9)}
 
 def app(environ, start):
     step, _, argument = environ["PATH_INFO"].strip("/").partition("/")

@@ -71,7 +71,7 @@ async def test_only_owners_get_the_report_of_the_kept_versions(monkeypatch):
     monkeypatch.setattr(service, "left_s", lambda call: 1)
     former, kept = VersionReport(1, discarded=["a"]), VersionReport(2, changed=["b"])
     old = SimpleNamespace(node="id", name="n2", is_alive=True)
-    record = SimpleNamespace(version=2, workers=[old])
+    record = SimpleNamespace(version=2, workers=[old], runtime="python")
     node = Mock(
         members=lambda: [old], call_all=AsyncMock(return_value=({"n1": SandboxReport([former, kept])}, {"id": None}))
     )

@@ -1,1 +1,1 @@
-"""Client methods for discarded files, and the warnings before a process ends."""
+"""Downloads of discarded files, and the warnings before a process ends."""

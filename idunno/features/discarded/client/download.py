@@ -9,25 +9,26 @@ from pathlib import Path
 from idunno.base.errors import IdunnoError, NotFound, PermissionDenied, Unavailable, from_code
 from idunno.base.text import escaped, some_of
 from idunno.client.connection.base import TRANSFER_S, Base, log
-from idunno.features.discarded.api import DISCARDED, READ_SET, AskSets, BySet, DiscardedReport, DiscardedSet
+from idunno.features.discarded.api import DISCARDED, READ_SET, AskSets, BySet, DiscardedReport
 from idunno.features.discarded.client.words import lost
-from idunno.features.volumes.client.download import check_empty
+from idunno.features.volumes.api import DiscardedSet
 from idunno.formats.volume_copies import extract
 from idunno.models.hosted.volumes import DISCARDED_DAYS
 
 
-def warn_of_unknown(report: DiscardedReport) -> None:
+async def sets_of(client: Base, model: str) -> DiscardedReport:
+    """It warns of what the report lacks."""
+    report = await client._call(DISCARDED, AskSets(model))
     if report.unknown:
         log.warning("warning: the discarded files on %s are not known: see `idunno members`", some_of(report.unknown))
     if report.ending:
         log.warning("warning: a process on %s is still ending, so its set comes later", some_of(report.ending))
+    return report
 
 
 async def download_sets(client: Base, model: str, folder: Path) -> list[DiscardedSet]:
     """As `Cluster.get_discarded`."""
-    await asyncio.to_thread(check_empty, folder)
-    report = await client._call(DISCARDED, AskSets(model))
-    warn_of_unknown(report)
+    report = await sets_of(client, model)
     for one in report.sets:
         if one.not_kept:
             log.warning("warning: %s", lost(one))

@@ -8,14 +8,13 @@ from typing import Final
 
 from idunno.base.errors import IdunnoError
 from idunno.base.text import some_of
-from idunno.client.connection.base import Base, log, new_request
+from idunno.client.connection.base import Base, log
 from idunno.features.discarded import api
 from idunno.features.discarded.client import words
 from idunno.features.discarded.core import outside
 from idunno.features.refusals.client import changed_files, loss_of
 from idunno.models.findings import Finding
 from idunno.models.hosted.changed_files import is_within, listed, volumes_for
-from idunno.models.hosted.config import ModelConfig
 
 REPORT_S: Final = 10.0
 FILES_MAX: Final = 16
@@ -39,11 +38,9 @@ async def report_of(client: Base, model: str, *, with_own_paths: bool = False) -
 async def before_ending(client: Base, model: str, warn: Warn, *, found: Found = _ignore, leaving: str = "") -> None:
     """Call it before a change that ends the model's processes. The user may add a volume first, or
     refuse, which raises. `found` also gets each loss. `leaving`: their node, if that leaves."""
-    if paths := await paths_to_add(client, model, warn, found=found, leaving=leaving):
-        from idunno.features.config.api import ChangeConfig
-        from idunno.features.config.client.methods import change_config
-
-        await change_config(client, ChangeConfig(model, ModelConfig(volumes=paths), new_request()), warn)
+    paths = await paths_to_add(client, model, warn, found=found, leaving=leaving)
+    if paths and client._loss_prompt is not None:
+        await client._loss_prompt.add_volume(model, paths)
 
 
 async def paths_to_add(
@@ -51,7 +48,8 @@ async def paths_to_add(
 ) -> tuple[str, ...]:
     """As `before_ending`, but returns the paths of the volume that the user wants. `new_paths`:
     those that the change itself adds."""
-    if model in client._losses_agreed:
+    prompt = client._loss_prompt
+    if prompt is not None and model in prompt.asked:
         return ()
     changes, silent = await changed_files(client, model)
     if not (changes or silent or new_paths):
@@ -75,21 +73,13 @@ async def paths_to_add(
     for line in (*words.obstacles(report, new_paths, wanted), *words.rescue(model, report, leaving)):
         warn(line)
     offered = _taken_over(wanted, report)
-    return offered if _ask(client, model, offered) else ()
+    return offered if prompt is not None and prompt.ask(model, offered) else ()
 
 
 def _taken_over(paths: Sequence[str], report: api.DiscardedReport) -> tuple[str, ...]:
     """Those that would get the files of the running process."""
     can_take_over = report.running and not report.why_no_takeover
     return tuple(path for path in paths if can_take_over and not is_within(path, report.own_paths))
-
-
-def _ask(client: Base, model: str, offered: Sequence[str]) -> bool:
-    """As `Base._confirm_loss`. A command warns once, and a program's client each time."""
-    if client._confirm_loss is None:
-        return False
-    client._losses_agreed |= {model}
-    return client._confirm_loss(model, offered)
 
 
 async def before_nodes_end(client: Base, warn: Warn, *, leaving: str = "") -> None:
@@ -101,7 +91,8 @@ async def before_nodes_end(client: Base, warn: Warn, *, leaving: str = "") -> No
         return
     if apps.unknown:
         warn(f"warning: whether apps have files outside a volume on {some_of(apps.unknown)} is not known")
-    with_sets = [model for model in apps.with_sets if leaving and model not in client._losses_agreed]
+    prompt = client._loss_prompt
+    with_sets = [model for model in apps.with_sets if leaving and not (prompt and model in prompt.asked)]
     for model in with_sets:
         warn(f"warning: the discarded files of {model} leave with {leaving}: {words.get_command(model)} saves them")
     reports = await asyncio.gather(*(changed_files(client, model) for model in apps.running))
@@ -109,8 +100,8 @@ async def before_nodes_end(client: Base, warn: Warn, *, leaving: str = "") -> No
         if changes:
             await before_ending(client, model, warn, leaving=leaving)
     for model in with_sets:
-        if model not in client._losses_agreed:
-            _ask(client, model, ())
+        if prompt is not None and model not in prompt.asked:
+            prompt.ask(model, ())
 
 
 async def files_of(client: Base, model: str) -> list[str]:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from idunno.base.text import some_of
-from idunno.features.discarded.api import DiscardedReport, DiscardedSet
+from idunno.features.discarded.api import DiscardedReport
+from idunno.features.volumes.api import DiscardedSet
 from idunno.models.hosted.changed_files import is_within, listed
 from idunno.models.hosted.volumes import DISCARDED_DAYS, DISCARDED_SMALL_BYTES
 

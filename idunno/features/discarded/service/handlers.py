@@ -11,7 +11,7 @@ from idunno.base.times import iso_time
 from idunno.coordinator.state_machine.permissions import owns
 from idunno.features.discarded import api
 from idunno.features.discarded.service.survey import ASK_S, OWN_INVENTORY, Inventory, Survey, may_read
-from idunno.features.volumes.api import HOLDER_LAYOUT
+from idunno.features.volumes.api import HOLDER_LAYOUT, DiscardedSet
 from idunno.models.hosted.web import WEB
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.calls import ByModel
@@ -96,9 +96,9 @@ class DiscardedService:
             raise PermissionDenied(f"only the owners of {model} and admins may see its discarded files: ask one")
         return await Survey.of(self._node, model)
 
-    def _info(self, node: NodeId, record: SetRecord, actor: Actor) -> api.DiscardedSet:
+    def _info(self, node: NodeId, record: SetRecord, actor: Actor) -> DiscardedSet:
         is_readable = may_read(self._machine, actor, record)
-        return api.DiscardedSet(
+        return DiscardedSet(
             name=record.name,
             version=record.version,
             node=self._machine.roster.name(node),

@@ -12,7 +12,7 @@ from idunno.base.errors import Conflict
 from idunno.base.text import escaped, some_of
 from idunno.client.connection.base import TRANSFER_S, Base, log, new_request
 from idunno.features.volumes import api
-from idunno.features.volumes.api import VolumeCopyInfo, VolumeInfo
+from idunno.features.volumes.api import DiscardedSet, VolumeCopyInfo, VolumeInfo
 from idunno.features.volumes.client import volumes_of
 from idunno.scheduler.api.calls import ByModel
 
@@ -52,6 +52,32 @@ class Volumes(Base):
             log.warning("warning: these links lead out of the volume, and are left out: %s", escaped(some_of(left_out)))
         await warn_if_marked(self, model, stored.info)
         return stored.info
+
+    async def discarded(self, model: str) -> list[DiscardedSet]:
+        """List the sets of files that the ended processes of an app have written outside a volume.
+
+        The oldest comes first: see `idunno docs discarded-files`. A node that does not respond is
+        logged. Raises NotFound, PermissionDenied.
+
+        >>> [one.files for one in await cluster.discarded("notes")]
+        """
+        from idunno.features.discarded.client.download import sets_of
+
+        return (await sets_of(self, model)).sets
+
+    async def get_discarded(self, model: str, folder: str | os.PathLike[str]) -> list[DiscardedSet]:
+        """Save the sets of `discarded` in a new or empty folder, one subfolder each.
+
+        Returns those that are saved, and logs why any other is not. Raises NotFound (also if there
+        is none), PermissionDenied, Unavailable, OSError.
+
+        >>> await cluster.get_discarded("notes", "rescued")  # doctest: +SKIP
+        """
+        from idunno.features.discarded.client.download import download_sets
+        from idunno.features.volumes.client.download import check_empty
+
+        await asyncio.to_thread(check_empty, Path(folder))
+        return await download_sets(self, model, Path(folder))
 
     async def put_volume(
         self, model: str, folder: str | os.PathLike[str], *, confirm: Callable[[], None] | None = None

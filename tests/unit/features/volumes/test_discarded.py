@@ -191,7 +191,7 @@ async def test_a_user_is_asked_about_all_that_a_new_path_does_not_take_over(sile
         return report if method is DISCARDED else SandboxReport(changed, silent, may_have_files=True)
 
     client, asked, said = Base(SimpleNamespace(call=call), None, None), [], []
-    client._confirm_loss = lambda model, paths: asked.append(paths) or True
+    client._loss_prompt = SimpleNamespace(asked=set(), ask=lambda model, paths: asked.append(paths) or True)
     assert await paths_to_add(client, "m", said.append, ["a.db"]) == offered
     assert asked == [offered]
     assert ("a.db" in said[0]) == (not offered and not silent)
