@@ -4,7 +4,7 @@ It repeats the words of a prompt in upper case, and obeys only `max_tokens`. Pro
 "endless" lasts until its client leaves, "sleep S" takes that long, and "after X" is answered once
 the prompt X has arrived. With $LOADING, /v1/models first has that status, or no model for "empty".
 After /fail, it answers with 500 and soon exits, as vLLM does.
-With $OLLAMA, its page at / is Ollama's.
+With $OLLAMA, its page at / is Ollama's. With $NO_PAGE, it closes the connection there.
 """
 
 import json
@@ -33,6 +33,9 @@ class Handler(BaseHTTPRequestHandler):
                 changed.notify_all()
         if self.path == "/" and "OLLAMA" in os.environ:
             return self.send("Ollama is running", 200, "text/plain")
+        if self.path == "/" and "NO_PAGE" in os.environ:
+            self.close_connection = True
+            return None
         if self.path != "/v1/models":
             return self.reply(facts)
         facts["lists"] += 1

@@ -40,10 +40,9 @@ class LeftoverGuard:
 
 
 def _is_ollama(address: Address) -> bool:
-    """Raises ModelFailed."""
     try:
         with closing(HTTPConnection(*address, timeout=LIST_S)) as connection:
             connection.request("GET", "/")
             return connection.getresponse().read(len(OLLAMAS_PAGE)) == OLLAMAS_PAGE
-    except (OSError, HTTPException) as error:
-        raise ModelFailed(f"the engine does not respond at / ({error}): add `--option model=NAME`") from error
+    except (OSError, HTTPException):  # an engine needs no page there
+        return False

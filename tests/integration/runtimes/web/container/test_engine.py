@@ -75,11 +75,12 @@ def test_an_engine_that_loads_is_awaited(engine, container, loading):
     [
         (False, {"OLLAMA": ""}, {}),
         (True, {}, {}),
+        (True, {"NO_PAGE": ""}, {}),
         (True, {"OLLAMA": "", "LOADING": "empty"}, {}),
         (True, {"OLLAMA": "", "MODEL": "maker/tiny"}, {}),
         (True, {"OLLAMA": ""}, {"model": "maker/tiny"}),
     ],
-    ids=["no cache", "another engine", "downloaded now", "named by its start", "named by the option"],
+    ids=["no cache", "another engine", "no page", "downloaded now", "named by its start", "named by the option"],
 )
 def test_a_model_that_can_be_no_leftover_is_taken(engine, container, keeps_files, variables, options):
     container.keeps_files = keeps_files
