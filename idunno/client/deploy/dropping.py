@@ -79,8 +79,8 @@ async def keep_options(client: Base, request: DeployRequest) -> tuple[DeployRequ
 
 def check_kept_model(kept: ProjectOptions, old: Launch) -> None:
     """Raises InvalidArgument if an engine no longer starts the model of its kept option. It could
-    serve that one from its cache."""
-    if not (model := kept.choices.options.get("model")):
+    serve that one from its cache or volume."""
+    if not (kept.config.keeps_files and (model := kept.choices.options.get("model"))):
         return
     before = recorded_options(old.container)
     old_start = [before.command, *before.arguments, *old.env.values()]

@@ -116,10 +116,10 @@ def _check_tasks(tasks: tuple[str, ...]) -> None:
 
 def starts_model(start: Iterable[str], model: str) -> bool:
     """Whether a container's start asks for the model. `start`: its command, its arguments and the
-    values of its variables. One of them is the name, or has Ollama's command that gets it."""
-    name = re.escape(model.removesuffix(":latest")) + "(:latest)?"
-    pattern = rf"""\A(--[\w-]+=)?{name}\Z|\bollama +(pull|run|create) +['"]?{name}(?![\w.:/-])"""
-    return any(re.search(pattern, text) for text in start)
+    values of its variables. In a line that calls Ollama, only a command that gets the model counts."""
+    name = rf"(?<![\w.:/-]){re.escape(model.removesuffix(':latest'))}(:latest)?(?![\w.:/-])"
+    by_ollama = rf"""\bollama +(pull|run|create) +['"]?{name}"""
+    return any(re.search(by_ollama if "ollama " in text else name, text) for text in start)
 
 
 def is_source(path: object) -> bool:

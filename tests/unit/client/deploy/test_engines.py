@@ -7,6 +7,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.client.deploy.containers import container_plan, version_fingerprint
 from idunno.client.deploy.dropping import check_kept_model
 from idunno.client.deploy.request import DeployRequest
+from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.containers import Container
 from idunno.models.kinds.launch import Launch
 from idunno.models.kinds.repositories import Choices
@@ -34,6 +35,8 @@ def test_a_task_is_part_of_the_version_and_needs_new_workers():
         ("small", True),
         ("--model=small:latest", True),
         ("ollama serve & ollama pull 'small' && wait", True),
+        ("exec engine --load small --port 80", True),
+        ("engine --load maker/small", False),
         ("ollama pull small:8b", False),
         ("ollama pull smaller", False),
         ("ollama pull large && ollama rm small", False),
@@ -44,15 +47,19 @@ def test_a_start_asks_for_a_model_only_by_its_whole_name(start, is_asked_for):
 
 
 def test_a_kept_option_is_refused_only_if_the_start_has_left_its_model():
-    def check(old, **new):
+    def check(old, cache_dirs=("/models",), **new):
+        new["config"] = ModelConfig(cache_dirs=cache_dirs)
         launch = Launch(container=Container("", "amd64", flags=(("--command", old),)))
         check_kept_model(ProjectOptions(choices=Choices("chat", options={"model": "a"}), **new), launch)
 
     check("ollama pull a", command="ollama pull a && wait")
     check("ollama pull a", command="start", env={"MODEL": "a"})
     check("start", command="start --faster")
-    with pytest.raises(InvalidArgument, match="--option model"):
-        check("ollama pull a", command="ollama pull b")
+    check("a", command="engine serve a")
+    check("ollama pull a", command="start", cache_dirs=())
+    for engine in ("ollama", "other"):
+        with pytest.raises(InvalidArgument, match="--option model"):
+            check(f"{engine} pull a", command=f"{engine} pull b")
 
 
 @pytest.mark.parametrize(
