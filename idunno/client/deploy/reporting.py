@@ -44,6 +44,8 @@ async def report_version(
     signature = await stored_signature(client, model, info.version, deadline)
     if signature is not None:
         report_signature(plan, signature, listener)
+        if signature.source.startswith(upstream.PREFIX):
+            listener.inform(f"{model} serves the model {signature.source.removeprefix(upstream.PREFIX)}")
     listener.report(*await refusals_of(client, model, info.version))
     if text := await machines.gpu_warning(client, info, deadline):
         listener.warn(text)
@@ -54,6 +56,8 @@ async def report_version(
     if before and signature is not None and (signature.endpoints or signature.task):
         old = await stored_signature(client, model, before, deadline)
         if old is not None and (text := vectors_notice(model, before, old, info.version, signature)):
+            listener.warn(text)
+        if old is not None and old.source == signature.source and (text := _leftover_notice(info, old, plan.spec)):
             listener.warn(text)
     if not plan.spec.config.volumes:  # a replay would write to them
         _report_replay(info, before, rollout, listener)
@@ -69,8 +73,6 @@ async def report_version(
 def report_signature(plan: VersionPlan, signature: Signature, listener: Listener) -> None:
     for text in deploy_notices(plan.request.model, signature):
         listener.warn(text)
-    if signature.source.startswith(upstream.PREFIX):
-        listener.inform(f"{plan.request.model} serves the model {signature.source.removeprefix(upstream.PREFIX)}")
     # A worker adds only the differences of its Python. Another one may have the releases of a file.
     declared = (plan.spec.launch.start or Start()).differences
     for text in (*signature.differences, *(signature.mismatches or ())):
@@ -110,6 +112,21 @@ async def _predecessor(client: Base, info: ModelInfo, deadline: Deadline) -> int
             versions = (await client._call(VERSIONS, ByModel(info.model), deadline)).versions
             return max((version for version in versions if version < info.version), default=0)
     return 0
+
+
+def _leftover_notice(info: ModelInfo, signature: Signature, spec: RunSpec) -> str:
+    """For a version with the model of its predecessor: says so if nothing has asked an engine for
+    that. It may list a cached model while it downloads another."""
+    engine, container = spec.launch.engine, spec.launch.container
+    if engine is None or container is None or engine.model or not spec.config.keeps_files:
+        return ""
+    served = signature.source.removeprefix(upstream.PREFIX)
+    if upstream.starts_model([*container.command, *spec.variables.values()], served):
+        return ""
+    return (
+        f"warning: version {info.version} still serves {served}, which its start does not name, and which the engine "
+        "may have found in its cache or volume: name the model to serve with `--option model=NAME`"
+    )
 
 
 def _health_notice(info: ModelInfo, spec: RunSpec) -> str:

@@ -151,3 +151,17 @@ def test_a_dataset_and_a_link_reach_the_engine(cluster, client, gateway, project
 
 def test_a_trial_answers_a_prompt(cluster, project):
     assert "A TRIAL" in cluster.command("try", str(project), "a trial", "--container", "--task", "chat", timeout_s=300)
+
+
+def test_a_redeploy_warns_of_a_model_that_may_be_left_in_the_cache(cluster, client, project):
+    def said(*options):
+        done = cluster.run("deploy", "cached", str(project), "--container", "--task", "chat", *options)
+        assert "serves the model maker/tiny" in done.stderr, done.stderr
+        return done.stderr
+
+    client.set_config("cached", cache_dirs=["/models"])
+    assert "--option model" not in said("--env", "MODEL=maker/tiny")
+    assert "--option model" not in said("--env", "MODEL=maker/tiny", "--env", "FAST=1")
+    assert "--option model" in said("--env", "MODEL=maker/large")
+    assert "may have found" not in said("--option", "model=maker/tiny")
+    client.undeploy("cached")

@@ -1,11 +1,14 @@
 """The task and options of a container, as a dry run checks them."""
 
+from unittest.mock import MagicMock
+
 import pytest
 
 import idunno
 from idunno.base.errors import InvalidArgument
 from idunno.client.deploy.containers import container_plan, version_fingerprint
 from idunno.client.deploy.dropping import check_kept_model
+from idunno.client.deploy.reporting import report_signature
 from idunno.client.deploy.request import DeployRequest
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.containers import Container
@@ -79,3 +82,10 @@ def test_what_does_not_apply_is_refused(given, error):
     with pytest.raises(InvalidArgument, match=error) as raised:
         idunno.plan_deploy("llm", IMAGE, **given)
     assert "hunter2" not in str(raised.value)
+
+
+def test_the_report_of_a_refused_version_does_not_say_that_it_serves(monkeypatch):
+    monkeypatch.setattr("idunno.client.deploy.reporting.deploy_notices", lambda *_: ())
+    listener = MagicMock()
+    report_signature(MagicMock(), MagicMock(source="openai:a"), listener)
+    listener.inform.assert_not_called()
