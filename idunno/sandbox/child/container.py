@@ -120,14 +120,14 @@ class SupervisedContainer:
     def cpu_s(self) -> float:
         return self._usage.read().cpu_s
 
-    def ignores_its_gpus(self) -> bool:
+    def ignores_its_gpus(self) -> bool | None:
         if not self.has_gpus:
             return False
         send(self._link, CARDS)
         try:
             return not self._responses.get(timeout=RESPONSE_S)
-        except queue.Empty:  # it has ended, which its next use reports
-            return False
+        except queue.Empty:  # it is slow, or has ended, which its next use reports
+            return None
 
     def wait(self, timeout_s: float | None = None) -> int | None:
         self._ended.wait(timeout_s)

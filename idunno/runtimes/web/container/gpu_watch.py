@@ -25,6 +25,6 @@ def watch_gpus(container: AppContainer, report: Callable[[bool], None]) -> None:
 
 def _await_opening(container: AppContainer, report: Callable[[bool], None]) -> None:
     while container.wait(ASK_AGAIN_S) is None:
-        if not container.ignores_its_gpus():
+        if container.ignores_its_gpus() is False:
             report(False)
             return
