@@ -88,9 +88,9 @@ def train(
 
 def _ask_before_replacing_app(name: str) -> None:
     """Only on a terminal. Raises Exit."""
-    from idunno.features.training.client import app_version
+    from idunno.features.training.client import replaced_apps
 
-    if can_ask() and work(lambda cluster: app_version(cluster, name)):
+    if can_ask() and work(lambda cluster: replaced_apps(cluster, name)):
         note(f"{name} is a web app, and `train` deploys only a model; to keep the app, train under another name")
         agree(f"Replace the web app {name} with the trained model?")
 

@@ -6,10 +6,11 @@ import logging
 import os
 from collections import Counter
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from idunno.base.errors import Cancelled, DeadlineExceeded, IdunnoError, InvalidArgument, ModelFailed
+from idunno.base.errors import Cancelled, DeadlineExceeded, IdunnoError, InvalidArgument, ModelFailed, NotFound
 from idunno.base.ids import begun_by, check_label
 from idunno.client.connection.base import TRANSFER_S, Base, new_request
 from idunno.client.serving.model_files import discard_model, displaced_owner, new_owner_in_words, put_model
@@ -76,14 +77,8 @@ class Trainings(Base):
         if keep_owner:
             await self._check_upgraded(7, "keeping a model's owner")
         await config_for_deploy(self, model)  # a stopped name is refused before the upload
-        if version := await app_version(self, model):
-            log.warning(
-                "warning: the trained model will replace the web app %s, whose pages then stop answering; "
-                "`idunno rollback %s --to %d` brings the app back",
-                model,
-                model,
-                version,
-            )
+        for text in await replaced_apps(self, model):
+            log.warning("warning: %s", text)
         training, owner = PREFIX + new_request(), await displaced_owner(self, model)
         files = await put_model(self, model, training, FoundModel("", given), deadline, sent)
         try:
@@ -157,14 +152,31 @@ class Trainings(Base):
         return training if found is None else PREFIX + found
 
 
-async def app_version(client: Base, model: str) -> int:
-    """The version of the web app that a training of this name would replace; 0: there is none."""
-    from idunno.client.serving.stored import serving_version  # it would slow every command
+async def replaced_apps(client: Base, model: str) -> list[str]:
+    """In words, each version of a web app that a training of this name would take away, and the way
+    back."""
+    # They would slow every command.
+    from idunno.client.serving.applications import list_applications
+    from idunno.client.serving.stored import serving_version
+    from idunno.scheduler.api.applications import STORED_MODEL, ByVersion, ListApplications
 
-    serving = await serving_version(client, model)
-    if serving is None or serving.runtime != WEB or serving.has_failed_to_start:
-        return 0
-    return serving.settings.version
+    serving, texts = await serving_version(client, model), list[str]()
+    if serving is None:
+        return texts
+    if serving.runtime == WEB and not serving.has_failed_to_start:
+        texts.append(
+            f"the trained model will replace the web app {model}, whose pages then stop answering; "
+            f"`idunno rollback {model} --to {serving.settings.version}` brings the app back"
+        )
+    rollouts = (one for one in await list_applications(client, ListApplications(name=model)) if one.trial)
+    for version in (variant.version for one in rollouts for variant in one.variants() if variant.version):
+        with suppress(NotFound):  # its rollout has just ended
+            if (await client._call(STORED_MODEL, ByVersion(model, version))).runtime == WEB:
+                texts.append(
+                    f"the trained model will end the rollout of version {version} of {model}, a web app, and delete "
+                    f"it; `idunno rollback` can bring that version back only if `idunno promote {model}` comes first"
+                )
+    return texts
 
 
 def _given(script: Path, requirements: Path | None, data: list[Path]) -> list[ModelFile]:

@@ -65,6 +65,13 @@ def test_a_script_trains_and_is_told_the_way_back(cluster, client, tmp_path):
     assert client.model("shop").runtime == "web"
 
 
+def test_a_training_says_that_it_deletes_an_app_that_is_a_canary(cluster, client, tmp_path):
+    client.deploy("shop", "example:echo")
+    cluster.command("deploy", "shop", str(tmp_path / "site"), "--web", "app:app", "--canary", "50")
+    done = cluster.run("train", "shop", "--script", str(tmp_path / "train.py"))
+    assert (done.returncode, "idunno promote shop" in done.stderr) == (0, True), done.stderr
+
+
 @pytest.mark.parametrize("node_tells", [True, False], ids=["this release", "0.7.0"])
 def test_a_link_is_a_use_and_a_problem_without_its_target(cluster, client, tmp_path, monkeypatch, node_tells):
     if not node_tells:
