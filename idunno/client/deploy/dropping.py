@@ -16,7 +16,7 @@ from idunno.client.serving.stored import serving_flags, serving_version, stored_
 from idunno.features.config.client import config_of
 from idunno.features.replicas.client import counts_of
 from idunno.models.hosted.access import Access
-from idunno.models.hosted.config import CONFIG_SINCE
+from idunno.models.hosted.config import CONFIG_SINCE, keeps_files
 from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
@@ -80,7 +80,7 @@ async def keep_options(client: Base, request: DeployRequest) -> tuple[DeployRequ
 def check_kept_model(kept: ProjectOptions, old: Launch) -> None:
     """Raises InvalidArgument if an engine no longer starts the model of its kept option. It could
     serve that one from its cache or volume."""
-    if not (kept.config.keeps_files and (model := kept.choices.options.get("model"))):
+    if not (keeps_files(kept.config) and (model := kept.choices.options.get("model"))):
         return
     before = recorded_options(old.container)
     old_start = [before.command, *before.arguments, *old.env.values()]

@@ -20,6 +20,7 @@ from idunno.features.machines import client as machines
 from idunno.features.refusals.client import refusals_of
 from idunno.features.replay.core import fails_all, in_words, needs_warning
 from idunno.models.findings import Finding, Gain
+from idunno.models.hosted.config import keeps_files
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel, upstream
 from idunno.models.kinds.launch import START_SINCE, Start
@@ -118,7 +119,7 @@ def _leftover_notice(info: ModelInfo, signature: Signature, spec: RunSpec) -> st
     """For a version with the model of its predecessor: says so if nothing has asked an engine for
     that. It may list a cached model while it downloads another."""
     engine, container = spec.launch.engine, spec.launch.container
-    if engine is None or container is None or engine.model or not spec.config.keeps_files:
+    if engine is None or container is None or engine.model or not keeps_files(spec.config):
         return ""
     served = signature.source.removeprefix(upstream.PREFIX)
     if upstream.starts_model([*container.command, *spec.variables.values()], served):

@@ -102,11 +102,6 @@ class ModelConfig(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
         return self.cache_size or CACHE_SIZE_DEFAULT
 
     @property
-    def keeps_files(self) -> bool:
-        """Whether a version may find files that an earlier one has written."""
-        return bool(self.cache_dirs or self.volumes)
-
-    @property
     def for_containers(self) -> ModelConfig:
         """The settings that only a container uses."""
         return ModelConfig(links=self.links, cache_dirs=self.cache_dirs, cache_size=self.cache_size)
@@ -163,6 +158,11 @@ def entries(config: ModelConfig) -> dict[str, str]:
         elif value:
             found[key] = exact_size(value) if field in SIZES else str(value)
     return found
+
+
+def keeps_files(config: ModelConfig) -> bool:
+    """Whether a version may find files that an earlier one has written."""
+    return bool(config.cache_dirs or config.volumes)
 
 
 def changed(

@@ -116,7 +116,7 @@ def _check_tasks(tasks: tuple[str, ...]) -> None:
 
 def starts_model(start: Iterable[str], model: str) -> bool:
     """Whether a container's start asks for the model. `start`: its command, its arguments and the
-    values of its variables. In a line that calls Ollama, only a command that gets the model counts."""
+    values of its variables. In a line that calls Ollama, only its commands that get one count."""
     name = rf"(?<![\w.:/-]){re.escape(model.removesuffix(':latest'))}(:latest)?(?![\w.:/-])"
     by_ollama = rf"""\bollama +(pull|run|create) +['"]?{name}"""
     return any(re.search(by_ollama if "ollama " in text else name, text) for text in start)

@@ -34,8 +34,8 @@ class AppContainer(Protocol):
         """The CPU time of all its processes. It is cheap to read, and up to 0.2 s old."""
 
     def ignores_its_gpus(self) -> bool | None:
-        """Whether it has GPUs, and none of its processes has one open now; None if its supervisor is
-        silent. Ask before `stop`."""
+        """Whether it has GPUs, and none of its processes has one open now; None if its supervisor
+        is silent. Ask before `stop`."""
 
     def wait(self, timeout_s: float | None = None) -> int | None:
         """Its exit status, which is 128 + N after signal N; None if it runs at the timeout."""
