@@ -170,7 +170,7 @@ class Code:
 
     @cached_property
     def _calls(self) -> list[Call]:
-        return [Call(file, node, name) for file, tree in self.trees.items() for node, name in _named_calls(tree)]
+        return [Call(file, node, name) for file, tree in self.trees.items() for node, name in named_calls(tree)]
 
     @cached_property
     def _called_names(self) -> set[str]:
@@ -211,7 +211,7 @@ def _as_run(tree: ast.Module, *, is_main: bool) -> ast.Module:
 
 
 @per_node
-def _named_calls(tree: ast.Module) -> list[tuple[ast.Call, str]]:
+def named_calls(tree: ast.Module) -> list[tuple[ast.Call, str]]:
     found, origins = [], _origins(tree)
     for node in sorted(nodes_of(tree, ast.Call), key=lambda one: one.lineno):
         first, dot, rest = dotted(node.func).partition(".")

@@ -8,13 +8,14 @@ Rule 2: where a condition is not known, both branches count.
 from __future__ import annotations
 
 import ast
+import posixpath
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Final, NamedTuple, TypeAlias, TypeVar
+from typing import Final, NamedTuple, TypeAlias, TypeGuard, TypeVar
 
 from idunno.models.kinds.code_paths import UNKNOWN
-from idunno.models.kinds.syntax_trees import any_tree_of, nodes_of
-from idunno.planner.needs.code import BY_FILE, Code, dotted
+from idunno.models.kinds.syntax_trees import any_tree_of, nodes_of, walk
+from idunno.planner.needs.code import BY_FILE, Code, dotted, named_calls
 from idunno.planner.needs.own_files import Written
 from idunno.planner.needs.values import AppValues, argument_of, name_in
 from idunno.planner.projects.folder import TEXT_BYTES_MAX, joined, parents
@@ -25,6 +26,10 @@ _ENGINES: Final = ("sqlite3", "spatialite")
 _SQLITE_URL: Final = re.compile(r"(?:sqlite|spatialite):///([^?]+)")
 _READS_VARIABLE: Final = re.compile(r"(os\.)?(getenv|environ\.get)|env(\.(str|bool|path))?|(decouple\.)?config")
 _READS_URL: Final = re.compile(r"dj_database_url\.config|env\.(db|db_url|dj_db_url)")
+_PARSES_URL: Final = re.compile(r"dj_database_url\.parse|.*\.db_url_config")
+_RUNS_TESTS: Final = r"sys\.argv\[.*\] \[?'test'\]?"
+_RETURNED: Final = "return"
+"""Among a function's names, where no variable can have it."""
 _FALSE_WORDS: Final = ("", "0", "false", "no", "off")
 
 T = TypeVar("T")
@@ -47,7 +52,8 @@ def _uses_database(code: Code) -> bool:
     """Every new project has the setting, also one that only serves a model."""
     if not code.importers("django"):
         return False
-    has_models = any(nodes_of(code.trees[name], ast.ClassDef) for name in code.importers("django.db"))
+    importers = (*code.importers("django.db"), *code.importers("django.contrib.gis.db"))
+    has_models = any(nodes_of(code.trees[name], ast.ClassDef) for name in importers)
     has_queries = any(isinstance(node, ast.Attribute) and node.attr in ("objects", "session") for node in code.nodes)
     return has_models or has_queries or bool(code.importers("django.contrib.auth") or code.calls(r"django\.db\..*"))
 
@@ -117,6 +123,12 @@ class _Paths(AppValues):
     """Also knows the variables that are part of a path or a URL."""
 
     def _evaluate(self, node: ast.expr) -> Iterable[str]:
+        match node:  # as django-environ's Path is used
+            case ast.BinOp(path, ast.Sub(), ast.Constant(int(levels))) if 0 < levels < 10:
+                return [posixpath.normpath(one + "/.." * levels) for one in self._values(path) if BY_FILE in one]
+            case ast.Call(ast.Attribute(ast.Name(name) as path, "path") | (ast.Name(name) as path), [part]):
+                if name.isupper():
+                    return self._values(ast.BinOp(path, ast.Div(), part))
         if (lookup := _lookup_in(node)) is None:
             return super()._evaluate(node)
         if lookup.variable in self._variables:
@@ -131,31 +143,69 @@ class _Settings:
         self.names: dict[str, Values] = {}
         self._code, self._environment, self._unread = code, environment, _trees_from(code, module)
         self._paths = _Paths({f"{BY_FILE}/{name}": tree for name, tree in self._unread.items()}, environment, ())
+        self._called = {call: name for tree in self._unread.values() for call, name in named_calls(tree)}
+        self._functions: dict[str, tuple[str, ast.FunctionDef]] = {}
         self._follow_module(module, is_sure=True)
 
     def _follow_module(self, module: str, *, is_sure: bool) -> None:
         if (tree := self._unread.pop(module, None)) is not None:
             self._follow(module, tree.body, is_sure=is_sure)
 
-    def _follow(self, module: str, statements: Sequence[ast.stmt], *, is_sure: bool) -> None:
-        """`is_sure`: they run whatever the unknown conditions are."""
+    def _follow(self, module: str, statements: Sequence[ast.stmt], *, is_sure: bool) -> bool:
+        """Returns whether they end their function. `is_sure`: they run whatever the unknown
+        conditions are."""
         for statement in statements:
             match statement:
                 case ast.ImportFrom():
                     self._follow_module(_imported(self._code, module, statement), is_sure=is_sure)
                 case ast.If(test, body, otherwise):
-                    for block in (blocks := self._branches(test, body, otherwise)):
-                        self._follow(module, block, is_sure=is_sure and len(blocks) == 1)
-                case ast.Try(body):
+                    blocks = self._branches(test, body, otherwise)
+                    returns = [self._follow(module, one, is_sure=is_sure and len(blocks) == 1) for one in blocks]
+                    if returns and all(returns):
+                        return True
+                case ast.Match(_, cases):
+                    self._follow(module, [one for case in cases for one in case.body], is_sure=False)
+                case ast.Try(body, handlers):
                     self._follow(module, body, is_sure=is_sure)
-                case ast.Assign([target], value) | ast.AnnAssign(target, value=ast.expr() as value):
+                    if self._may_raise(module, body):
+                        self._follow(module, [one for handler in handlers for one in handler.body], is_sure=False)
+                case ast.ClassDef(body=body):  # as in django-configurations
+                    self._follow(module, body, is_sure=False)
+                case ast.FunctionDef(name):
+                    self._functions[name] = module, statement
+                case ast.Return(ast.expr() as value):
+                    self.names[_RETURNED] = [*self.names.get(_RETURNED, []), *self._values(value)]
+                    return True
+                case ast.Assign(targets, value):
+                    values = self._values(value)
+                    for target in targets:
+                        self._assign(target, values, is_sure=is_sure)
+                case ast.AnnAssign(target, value=ast.expr() as value):
                     self._assign(target, self._values(value), is_sure=is_sure)
-                case ast.Expr(ast.Call(ast.Attribute(owner, "update"), [other])):
-                    for entries in _dicts(self._values(other)):
+                case ast.Expr(ast.Call(ast.Attribute(owner, "update"), arguments, keywords)):
+                    for entries in _dicts(self._values(ast.Call(ast.Name("dict"), arguments, keywords))):
                         _update(_dicts(self._values(owner)), entries, is_sure=is_sure)
                 case ast.Expr(ast.Call(ast.Attribute(ast.Name("django_heroku" | "django_on_heroku"), "settings"))):
                     if _URL_VARIABLE in self._environment:
                         self.names["DATABASES"] = [{"default": [_database_at(self._environment[_URL_VARIABLE])]}]
+        return False
+
+    def _may_raise(self, module: str, statements: Sequence[ast.stmt]) -> bool:
+        """Whether they need a module that the project lacks, or a variable that is not set."""
+        nodes = [node for statement in statements for node in walk(statement)]
+        lookups = filter(None, (_lookup_in(node) for node in nodes if isinstance(node, ast.expr)))
+        is_unset = any(one.default is None and one.variable not in self._environment for one in lookups)
+        imports = (node for node in nodes if isinstance(node, ast.ImportFrom))
+        return is_unset or not all(_imported(self._code, module, node) for node in imports)
+
+    def _result(self, name: str) -> Values:
+        """Of one of the settings' functions, without its arguments."""
+        outer, self.names = self.names, self.names | {_RETURNED: []}
+        module, function = self._functions.pop(name)  # so that a recursion ends
+        self._follow(module, function.body, is_sure=True)
+        self._functions[name] = module, function
+        returned, self.names = self.names[_RETURNED], outer
+        return returned or [...]
 
     def _assign(self, target: ast.expr, values: Values, *, is_sure: bool) -> None:
         match target:
@@ -176,13 +226,20 @@ class _Settings:
                 return self.names[name]
             case ast.Dict(keys, values):
                 return [self._dict(zip(keys, values, strict=True))]
-            case ast.Subscript(owner, ast.Constant(str(key))):
-                return [one for entries in _dicts(self._values(owner)) for one in entries.get(key, [])] or [...]
+            case ast.Call(ast.Name("dict"), others, keywords):
+                named = [(ast.Constant(one.arg) if one.arg else None, one.value) for one in keywords]
+                return [self._dict([*((None, one) for one in others), *named])]
+            case ast.BinOp(left, ast.BitOr(), right):
+                return [self._dict([(None, left), (None, right)])]
+            case ast.Subscript(owner, key) | ast.Call(ast.Attribute(owner, "get"), [key, *_]):
+                return self._entries(owner, key) or [...]
+            case ast.Call(ast.Name(name), [], []) if name in self._functions:
+                return self._result(name)
             case ast.IfExp(test, body, otherwise):
                 return [one for branch in self._branches(test, body, otherwise) for one in self._values(branch)]
             case ast.BoolOp(operator, [first, *others]):
                 rest = ast.BoolOp(operator, others) if others[1:] else others[0]
-                branches = (first, rest) if isinstance(operator, ast.Or) else (rest, first)
+                branches = (first, rest) if isinstance(operator, ast.Or) else (rest, ast.Constant(False))
                 return [one for branch in self._branches(first, *branches) for one in self._values(branch)]
             case ast.UnaryOp(ast.Not(), operand):
                 return list(self._branches(operand, False, True))
@@ -190,9 +247,20 @@ class _Settings:
                 return self._compared(left, operator, right)
             case ast.Call(ast.Attribute(text, "lower" | "strip" as method), []):
                 return [getattr(one, method)() if isinstance(one, str) else one for one in self._values(text)]
+            case ast.Call(ast.Attribute(text, "startswith"), [ast.Constant(str(start))]):
+                return [one.startswith(start) if _is_known_text(one) else ... for one in self._values(text)]
+            case ast.Call(ast.Name("all" | "any" as name), [ast.List(tests) | ast.Tuple(tests)]) if tests:
+                return self._values(ast.BoolOp(ast.And() if name == "all" else ast.Or(), [*tests, tests[-1]]))
             case ast.Call(ast.Name("bool" | "int" | "str"), [value]):
                 return self._values(value)
         return [one for one in self._paths.values(node) if one != UNKNOWN] or [...]
+
+    def _entries(self, owner: ast.expr, key: ast.expr) -> Values:
+        """All of them if the key is not known."""
+        keys = self._values(key)
+        is_known = ... not in keys and UNKNOWN not in keys
+        items = (item for entries in _dicts(self._values(owner)) for item in entries.items())
+        return [one for name, values in items if name in keys or not is_known for one in values]
 
     def _looked_up(self, lookup: _Lookup) -> Values:
         if lookup.variable in self._environment:
@@ -201,11 +269,15 @@ class _Settings:
 
     def _urls(self, call: ast.Call) -> Values:
         """Those of a call that makes a database's settings from a URL; [] for other calls."""
-        name = dotted(call.func)
-        if name == "dj_database_url.parse" and (url := argument_of(call, 0, "url")):
+        name = self._called.get(call, "")
+        if _PARSES_URL.fullmatch(name) and (url := argument_of(call, 0, "url")):
             return self._values(url)
         cast = argument_of(call, None, "cast")
-        if _READS_URL.fullmatch(name) or (cast is not None and re.search("url|parse", dotted(cast))):
+        if (
+            _READS_URL.fullmatch(name)
+            or _READS_URL.fullmatch(dotted(call.func))
+            or (cast is not None and re.search("url|parse", dotted(cast)))
+        ):
             variable = _strings(self._values(argument_of(call, 0, "env", "var") or ast.Constant(_URL_VARIABLE)))
             default = argument_of(call, 1, "default") or ast.Constant(None)
             return self._looked_up(_Lookup(variable[0] if variable else "", default))
@@ -222,6 +294,8 @@ class _Settings:
 
     def _compared(self, left: ast.expr, operator: ast.cmpop, right: ast.expr) -> Values:
         is_negated = isinstance(operator, ast.NotEq | ast.IsNot | ast.NotIn)
+        if re.fullmatch(_RUNS_TESTS, f"{ast.unparse(left)} {ast.unparse(right)}"):
+            return [is_negated]
         match operator, self._values(left):
             case ast.In() | ast.NotIn(), [str(variable)] if name_in(right) == "environ":
                 return [(variable in self._environment) != is_negated]
@@ -229,6 +303,8 @@ class _Settings:
                 return [is_negated]
             case ast.In() | ast.NotIn(), [value] if isinstance(right, ast.Tuple | ast.List | ast.Set):
                 others = [one for element in right.elts for one in self._values(element)]
+            case ast.In() | ast.NotIn(), [str(part)]:
+                return [(part in one) != is_negated if _is_known_text(one) else ... for one in self._values(right)]
             case ast.Eq() | ast.NotEq() | ast.Is() | ast.IsNot(), [value] if len(others := self._values(right)) == 1:
                 pass
             case _:
@@ -241,6 +317,10 @@ class _Settings:
         values = self._values(test)
         truths = {True, False} if ... in values else set(map(_is_true, values))
         return [branch for truth, branch in ((True, if_true), (False, if_false)) if truth in truths]
+
+
+def _is_known_text(value: object) -> TypeGuard[str]:
+    return isinstance(value, str) and UNKNOWN not in value
 
 
 def _is_true(value: object) -> bool:

@@ -27,6 +27,7 @@ def sqlite(name="BASE_DIR / 'db.sqlite3'"):
 
 
 SQLITE = sqlite()
+ENTRY = "{'ENGINE': 'django.db.backends.sqlite3', 'NAME': 'db.sqlite3'}"
 SERVER = "DATABASES = {'default': {'ENGINE': 'django.db.backends.postgresql', 'NAME': 'shop'}}\n"
 FROM_URL = "DATABASES = {'default': dj_database_url.config(default=f'sqlite:///{BASE_DIR / \"db.sqlite3\"}')}\n"
 PROJECT = DJANGO | {"shop/settings.py": f"{HEAD}INSTALLED_APPS = ['shop']\n{FROM_URL}"}
@@ -70,6 +71,21 @@ def kept(files, environment=None):
         (f"URL = os.getenv('DATABASE_URL', '').strip()\nif URL: {SERVER}else: {SQLITE}", URL, DB),
         (f"if os.getenv('MODE', 'dev').lower() != 'prod': {SQLITE}else: {SERVER}", {"MODE": "PROD"}, DB),
         (f"if env.bool('DEBUG', True): {SQLITE}else: {SERVER}", {"DEBUG": "False"}, DB),
+        ("DATABASES = dict(default=dict(ENGINE='a.sqlite3', NAME='db.sqlite3'))", None, DB),
+        (f"DATABASES = {{}}\nDATABASES.update(default={ENTRY} | {{'TIME_ZONE': None}})", None, DB),
+        (f"ALIAS = {SQLITE}", None, DB),
+        (f"class Live(Configuration): {SQLITE}", None, DB),
+        (f"match MODE:\n case 1: {SQLITE} case _: {SERVER}", None, DB),
+        ("ROOT = environ.Path(__file__) - 2\n" + sqlite("ROOT('db.sqlite3')"), None, DB),
+        (f"{SERVER}if len(sys.argv) > 1 and sys.argv[1] == 'test': {SQLITE}", None, []),
+        (f"try: from .local import *\nexcept ImportError: {SQLITE}", None, DB),
+        (f"try: URL = os.environ['DATABASE_URL']; {SERVER}except KeyError: {SQLITE}", URL, DB),
+        (f"ALL = dict(a={ENTRY}, b={{}})\nDATABASES = {{'default': ALL[os.getenv('DB', 'a')]}}", {"DB": "b"}, DB),
+        (f"def f():\n if os.getenv('DATABASE_URL'): return f()\n return {ENTRY}\nDATABASES = dict(a=f())", URL, DB),
+        (f"from dj_database_url import config\n{FROM_URL.replace('dj_database_url.', '')}", URL, DB),
+        (f"if os.getenv('DATABASE_URL', '').startswith('postgres'): {SERVER}else: {SQLITE}", URL, DB),
+        (f"if 'postgres' in os.getenv('DATABASE_URL', ''): {SERVER}else: {SQLITE}", URL, DB),
+        (f"if all([os.getenv('DATABASE_URL')]): {SERVER}else: {SQLITE}", URL, DB),
         (SQLITE.replace("'django.db.backends.sqlite3'", "os.getenv('E', 'a.sqlite3')"), {"E": "a.mysql"}, DB),
     ],
 )
@@ -93,6 +109,10 @@ def test_a_package_of_settings_is_read_from_the_chosen_module(module, paths):
 
 def test_a_django_app_that_stores_nothing_keeps_its_replicas():
     assert kept(PROJECT | {"shop/models.py": "from django.db import models"}) == []
+
+
+def test_the_models_of_geodjango_count():
+    assert kept(PROJECT | {"shop/models.py": DJANGO["shop/models.py"].replace(".db", ".contrib.gis.db")}) == DB
 
 
 def volumes_in(text):
