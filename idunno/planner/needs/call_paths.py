@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Iterator
 from functools import cached_property
 from typing import Final
 
+from idunno.models.kinds.code_paths import UNKNOWN
 from idunno.models.kinds.module_index import Function
 from idunno.models.kinds.syntax_trees import walk
 from idunno.planner.needs.code import Code, dotted
@@ -20,8 +21,9 @@ _CALLED_BY_SERVERS: Final = re.compile(
     r"(predict|stream)(_\w+)?|get|post|put|patch|delete|do_[A-Z]+|on_\w+|form_valid|(perform_)?(create|update)|__call__"
 )
 """The names of functions that idunno or a framework calls, without a decorator or a reference."""
-_PLAIN_DECORATORS: Final = ("staticmethod", "classmethod")
+_PLAIN_DECORATORS: Final = r"staticmethod|classmethod|(click|torch)\..*"
 _TESTS_FOR_FILE: Final = r".*\.(exists|isfile|is_file)"
+_OF_A_FILE: Final = r"\.(exists|is_?file|is_?dir|getsize|getmtime|stat)\("
 
 
 class CallPaths:
@@ -32,12 +34,18 @@ class CallPaths:
 
     def may_change(self, write: ast.Call, path: str) -> bool:
         """Whether a request may make this call while the file exists. What an app writes only in
-        place of a missing file, it can make again."""
+        place of a missing file, it can make again, unless each user or document has its own."""
+        if UNKNOWN in path:
+            return self._is_reached(write, self._code.runs_at_start)
         return self._is_reached(write, lambda node: self._code.runs_at_start(node) or self._needs_absence(node, path))
 
     def may_precede(self, read: ast.Call, writes: Collection[ast.Call]) -> bool:
         """Whether a start or a request may make this call without having made one of those."""
-        return self._is_reached(read, lambda node: self._follows(node, writes), or_unused=True)
+        return self._is_reached(read, lambda node: self._follows(node, writes, _sure_calls), or_unused=True)
+
+    def is_apart(self, read: ast.Call, writes: Collection[ast.Call]) -> bool:
+        """Whether a start or a request makes this call where none of those can have come before."""
+        return self._is_reached(read, lambda node: self._follows(node, writes, _all_calls))
 
     def _is_reached(self, call: ast.Call, is_closed: Callable[[ast.AST], bool], *, or_unused: bool = False) -> bool:
         """Whether a way leads to it on which no call is closed. `or_unused`: a way may also begin
@@ -75,22 +83,29 @@ class CallPaths:
         )
 
     def _means_present(self, test: ast.expr, path: str) -> bool | None:
-        """True for `exists(path)`, False for its negation, and None for any other test."""
+        """True for `exists(path)`, False for its negation, and None for any other test, such as
+        `overwrite or not exists(path)`."""
         match test:
             case ast.UnaryOp(ast.Not(), operand):
                 return None if (is_present := self._means_present(operand, path)) is None else not is_present
-            case ast.BoolOp(values=values):
+            case ast.BoolOp(operator, values):
                 meanings = (self._means_present(one, path) for one in values)
-                return next((one for one in meanings if one is not None), None)
+                meaning = next((one for one in meanings if one is not None), None)
+                is_of_files = all(re.search(_OF_A_FILE, ast.unparse(one)) for one in values)
+                return meaning if is_of_files or meaning is isinstance(operator, ast.Or) else None
             case ast.Call(ast.Attribute(owner) as method, arguments) if re.fullmatch(_TESTS_FOR_FILE, dotted(method)):
                 return path in self._code.patterns(arguments[0] if arguments else owner) or None
         return None
 
-    def _follows(self, node: ast.AST, calls: Collection[ast.Call]) -> bool:
-        """Whether its function has surely made one of these calls before."""
+    def _follows(
+        self, node: ast.AST, calls: Collection[ast.Call], calls_in: Callable[[ast.AST], Iterator[ast.Call]]
+    ) -> bool:
+        """Whether its function has made one of these calls before."""
         pending, seen = list[ast.AST](self._statements_before(node)), set[str]()
         for statement in pending:  # grows during the loop
-            for call in _sure_calls(statement):
+            if _is_in_both_branches(statement, calls):
+                return True
+            for call in calls_in(statement):
                 if call in calls:
                     return True
                 if (name := dotted(call.func).rpartition(".")[2]) not in seen and call not in self._of_libraries:
@@ -147,6 +162,9 @@ class CallPaths:
                 passed = [*node.args, *(one.value for one in node.keywords)]
                 for use in passed if node in self._of_libraries else [node.func, *passed]:
                     uses[dotted(use).rpartition(".")[2]].append(use)
+            elif isinstance(node, ast.Dict):
+                for use in node.values:
+                    uses[dotted(use).rpartition(".")[2]].append(use)
         return uses
 
     @cached_property
@@ -156,7 +174,7 @@ class CallPaths:
 
 
 def _is_entry_point(function: ast.FunctionDef | ast.AsyncFunctionDef) -> bool:
-    is_decorated = any(dotted(one) not in _PLAIN_DECORATORS for one in function.decorator_list)
+    is_decorated = any(not re.fullmatch(_PLAIN_DECORATORS, ast.unparse(one)) for one in function.decorator_list)
     return is_decorated or bool(_CALLED_BY_SERVERS.fullmatch(function.name))
 
 
@@ -166,6 +184,17 @@ def _until_return(function: ast.FunctionDef | ast.AsyncFunctionDef) -> Iterator[
         yield statement
         if any(isinstance(node, ast.Return) for node in walk(statement)):
             return
+
+
+def _is_in_both_branches(node: ast.AST, calls: Collection[ast.Call]) -> bool:
+    blocks = (node.body, node.orelse) if isinstance(node, ast.If) else ([],)
+    return all(any(call in calls for one in block for call in _sure_calls(one)) for block in blocks)
+
+
+def _all_calls(node: ast.AST) -> Iterator[ast.Call]:
+    """Of a statement, unless it only defines something."""
+    nodes = () if isinstance(node, ast.ClassDef | Function) else walk(node)
+    return (one for one in nodes if isinstance(one, ast.Call))
 
 
 def _sure_calls(node: ast.AST) -> Iterator[ast.Call]:

@@ -18,7 +18,7 @@ from idunno.models.kinds.survey_cache import Section
 from idunno.models.kinds.syntax_trees import N, nodes_of, per_node, tree_of, walk
 from idunno.planner.needs import config_files
 from idunno.planner.needs.model_names import DefaultValues, SeparateValues
-from idunno.planner.needs.values import AppValues, argument_of
+from idunno.planner.needs.values import AppValues, ObjectValues, argument_of
 from idunno.planner.projects.folder import PARSED_BYTES_MAX, TESTS, Folder, joined, parents
 from idunno.planner.starts.python_code import is_main_test
 
@@ -151,7 +151,7 @@ class Code:
 
     @cached_property
     def _paths(self) -> AppValues:
-        return self._read_by(AppValues)
+        return self._read_by(ObjectValues)
 
     @cached_property
     def separate(self) -> AppValues:

@@ -42,7 +42,7 @@ def kept_paths(code: Code, directory: str, environment: Mapping[str, str] | None
     as for `django_databases`. Raises OSError."""
     files = [KeptPath(*one) for one in (*django_databases(code, environment or {}), *own_files(code))]
     paths: dict[str, KeptPath] = {}
-    for written in (*_databases(code), *_vector_stores(code), *files):
+    for written in (*_databases(code), *_key_value_stores(code), *_vector_stores(code), *files):
         if path := _volume_for(code, written.path, directory):
             needs_folder = not path.endswith("/") and (written.needs_folder or has_companions(path))
             paths.setdefault(path, KeptPath(path, written.file, _obstacle(code, path, directory), needs_folder))
@@ -112,6 +112,24 @@ def _databases(code: Code) -> Iterator[KeptPath]:
             is_duckdb = url[0].startswith("duckdb")
             is_in_instance = not is_duckdb and code.importers("flask_sqlalchemy") and not code.has(url[1], file)
             yield KeptPath(posixpath.join("instance" if is_in_instance else "", url[1]), file, needs_folder=is_duckdb)
+
+
+def _key_value_stores(code: Code) -> Iterator[KeptPath]:
+    """The names of a shelf's files depend on the libraries of its Python."""
+    for call in code.calls(r"shelve\.open|dbm(\.\w+)?\.open"):
+        flags = code.strings(call.argument(1, "flag")) or ["c" if call.name == "shelve.open" else "r"]
+        if {"c", "w"} & {flag[0] for flag in flags} and (call.argument(None, "writeback") or _sets_items(code)):
+            paths = code.strings(call.argument(0, "filename", "file"))
+            yield from (KeptPath(path, call.file, needs_folder=True) for path in paths)
+    for call in code.calls(r"tinydb\.TinyDB"):
+        if code.later_calls(r".*\.(insert(_multiple)?|upsert|update)"):
+            yield from (KeptPath(path, call.file) for path in code.strings(call.argument(0, "path")))
+
+
+def _sets_items(code: Code) -> bool:
+    """Whether a request may."""
+    items = (node for node in code.nodes if isinstance(node, ast.Subscript) and not isinstance(node.ctx, ast.Load))
+    return not all(map(code.runs_at_start, items))
 
 
 def _vector_stores(code: Code) -> Iterator[KeptPath]:

@@ -14,20 +14,24 @@ from idunno.planner.needs.call_paths import CallPaths
 from idunno.planner.needs.code import Call, Code
 from idunno.planner.projects.folder import joined
 
-_OPENS: Final = r"((aiofiles|io|gzip|bz2|lzma|codecs)\.)?open|h5py\.File"
+_OPENS: Final = r"((aiofiles|io|gzip|bz2|lzma|codecs)\.)?open|h5py\.File|zipfile\.ZipFile"
 _OPENS_ITSELF: Final = r"(?!(aiofiles|io|gzip|bz2|lzma|codecs|os|PIL\.Image)\.open).*\.open"
 """A method of Path, which has the mode first."""
 _WRITES: Final = (
-    r".*\.(save(_(model|index|weights|npz|file))?|write_(text|bytes|csv|parquet))"
-    r"|.*\.to_(csv|pickle|parquet|json|excel|feather)|numpy\.save\w+|(.*\.)?joblib\.dump"
+    r".*\.(save(_(model|index|weights|npz|file))?|write_(text|bytes|csv|parquet|json|table)|tofile)"
+    r"|.*\.to_(csv|pickle|parquet|json|excel|feather|hdf)|numpy\.save\w+|(.*\.)?joblib\.dump|cv2\.imwrite"
 )
-_RENAMES: Final = r"os\.(replace|rename)|shutil\.move"
-_TAKES_PATH_SECOND: Final = rf"(.*\.)?joblib\.dump|torch\.save|safetensors\..*\.save_file|pandas\.to_pickle|{_RENAMES}"
+_RENAMES: Final = r"os\.(replace|rename)|shutil\.(move|copy(2|file)?)"
+_TAKES_PATH_SECOND: Final = (
+    rf"(.*\.)?joblib\.dump|torch\.save|safetensors\..*\.save_file|pandas\.to_pickle|pyarrow\..*\.write_table|{_RENAMES}"
+)
 _READS: Final = (
-    r".*\.(load(txt|_(model|index|weights|npz|file))?|read_(text|bytes|csv|pickle|parquet|json|excel|feather))"
+    r".*\.(load(txt|_(model|index|weights|npz|file|workbook))?|(read|scan)_(text|bytes|csv|pickle|parquet|json))"
+    r"|.*\.read(_(excel|feather|hdf|table))?|numpy\.(fromfile|genfromtxt)|cv2\.imread|PIL\.Image\.open"
+    r"|.*\.(send_file|FileResponse)"
 )
 _LISTS_FOLDER: Final = r"os\.(listdir|scandir|walk)|.*(send_from_directory|Directory(Loader|Reader)|\.iterdir|\.r?glob)"
-_PATH_KEYWORDS: Final = ("file", "filename", "f", "path", "fname", "filepath")
+_PATH_KEYWORDS: Final = ("file", "filename", "f", "path", "fname", "filepath", "path_or_buf", "filepath_or_buffer")
 _ADDED_SUFFIXES: Final = {"numpy.save": ".npy", "numpy.savez": ".npz", "numpy.savez_compressed": ".npz"}
 _TABLES: Final = (".json", ".jsonl", ".csv")
 """Training code writes other formats, so these count even where no way from a request is found."""
@@ -57,12 +61,20 @@ def own_files(code: Code) -> Iterator[Written]:
         kept = path if UNKNOWN not in path else folder and f"{folder}/"
         if UNKNOWN in path and folder and folder in listed:
             yield Written(kept, its_writes[0].file)
-        elif kept and path in readers and _is_file_name(code, path, its_writes):
+        elif kept and path in readers:
             is_table = path.endswith(tables) and UNKNOWN not in path
             changes = [call for call in its_writes if is_table or call_paths.may_change(call.node, path)]
-            replacing = [call.node for call in its_writes if not re.search("[ax+]", _mode(code, call))]
-            if changes and any(call_paths.may_precede(call.node, replacing) for call in readers[path]):
+            if changes and _is_read_later(code, call_paths, path, its_writes, readers[path]):
                 yield Written(kept, changes[0].file)
+
+
+def _is_read_later(code: Code, call_paths: CallPaths, path: str, writes: list[Call], reads: list[Call]) -> bool:
+    """Most uploads that are stored under their own names are the input of just one request."""
+    if _is_file_name(code, path, writes):
+        replacing = [call.node for call in writes if not re.search("[ax+]", _mode(code, call))]
+        return any(call_paths.may_precede(call.node, replacing) for call in reads)
+    is_upload = path.endswith(f"/{UNKNOWN}")
+    return is_upload and any(call_paths.is_apart(call.node, [one.node for one in writes]) for call in reads)
 
 
 def _renames(code: Code) -> list[Call]:

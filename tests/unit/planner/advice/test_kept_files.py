@@ -152,6 +152,13 @@ ROUTE = "@app.post('/')\ndef add(x):\n"
         ("faces.npy", "np.load(P)", "np.save('faces', x)"),
         ("faces.npz", "np.load(P)", "np.savez_compressed(P, a=x)"),
         ("rows.parquet", "pd.read_parquet(P)", "x.to_parquet(P)"),
+        ("a.bin", "np.fromfile(P)", "x.tofile(P)"),
+        ("a.bin", "flask.send_file(P)", "shutil.copy(x, P)"),
+        ("a.h5", "pd.read_hdf(P)", "x.to_hdf(path_or_buf=P)"),
+        ("a.ini", "parser.read(P)", "parser.write(open(P, 'w'))"),
+        ("a.png", "cv2.imread(P)", "cv2.imwrite(P, x)"),
+        ("a.xlsx", "openpyxl.load_workbook(P)", "x.save(P)"),
+        ("a.parquet", "pyarrow.parquet.read_table(P)", "pyarrow.parquet.write_table(x, P)"),
         ("a.hnsw", "index.load_index(P)", "index.save_index(P)"),
     ],
 )
@@ -180,6 +187,21 @@ HELPERS = f"def save(x): {SAVE}\ndef load(): return {LOAD}\n"
         ),
         (f"def get(u): joblib.load(f'users/{{u}}.pkl')\n{ROUTE} joblib.dump(x, f'users/{{x}}.pkl')", ["users/"]),
         (f"{HELPERS}def ensure():\n if ready(): return\n save([])\n{ROUTE} ensure()\n save([*load(), x])", ["a.pkl"]),
+        (f"{HELPERS}load()\nROUTES = {{'/': save}}", ["a.pkl"]),
+        (f"{HELPERS}load()\n{ROUTE} if x.force or not os.path.exists('a.pkl'): save(x)", ["a.pkl"]),
+        (f"{HELPERS}load()\n{ROUTE} if os.path.exists('a.pkl') and not x.force: return\n save(x)", ["a.pkl"]),
+        (f"def get(u): open(f'u/{{u}}.a')\n{ROUTE} if not os.path.exists(p := f'u/{{x}}.a'): open(p, 'w')", ["u/"]),
+        (f"def get(u): flask.send_file(f'up/{{u}}')\n{ROUTE} x.save(f'up/{{x.name}}')", ["up/"]),
+        (f"@dataclass\nclass Store: path: str\nS = Store('a.pkl')\nopen(S.path)\n{ROUTE} x.save(S.path)", ["a.pkl"]),
+        (f"class C:\n @property\n def at(s): return 'a.pkl'\nopen(C().at)\n{ROUTE} x.save(C().at)", ["a.pkl"]),
+        (f"D = shelve.open('data/shelf')\n{ROUTE} D[x] = 1", ["data/"]),
+        (f"D = tinydb.TinyDB('a.json')\n{ROUTE} D.insert(x)", ["a.json"]),
+        (f"D = shelve.open('data/shelf', 'r')\n{ROUTE} x[0] = D[x]", []),
+        (f"D = shelve.open('data/shelf')\n{ROUTE} return D[x]", []),
+        (f"def run(p): open(p)\n{ROUTE} p = f'up/{{x.name}}'\n if x: x.save(p)\n run(p)", []),
+        (f"{HELPERS}{ROUTE} if x: {SAVE}\n else: x.save('a.pkl')\n load()", []),
+        (f"{HELPERS}@click.command()\ndef train(x): save(x)\n{ROUTE} load()", []),
+        (f"{HELPERS}{ROUTE} if not os.path.exists('a.pkl') or not os.path.exists('b'): save(x)\n load()", []),
         (f"{HELPERS}{ROUTE} save(x)\n if x: load()", []),
         (f"{HELPERS}def train(x): save(x)\n{ROUTE} load()", []),
         (f"{HELPERS}{ROUTE} if not os.path.exists('a.pkl'): save(x)\n load()", []),
@@ -191,6 +213,12 @@ HELPERS = f"def save(x): {SAVE}\ndef load(): return {LOAD}\n"
 )
 def test_scratch_files_and_those_that_it_can_make_again_need_none(source, paths):
     assert kept({"app.py": IMPORTS + source}) == paths
+
+
+def test_a_shelf_among_the_code_needs_a_folder_of_its_own():
+    text = report(APP | {"app.py": f"{FLASK}import shelve\n{ROUTE} shelve.open('shelf')[x] = 1"})
+    assert "db/shelf" in text
+    assert volumes_in(text) == []
 
 
 @pytest.mark.parametrize("words", [[], ["--container"]])
