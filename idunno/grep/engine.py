@@ -40,6 +40,7 @@ LEVELS: Final = {"debug": 10, "info": 20, "warning": 30, "warn": 30, "error": 40
 _Hits = Iterator[tuple[int, bytes, bool] | None]
 """Each line to deliver: its number, its text, and whether it is context. None ends a block."""
 
+_IGNORES_CASE: Final = re.compile(r"\(\?[a-z]*i")  # for the whole pattern, or for a group
 _META: Final = re.compile(r"[\\.^$*+?{}\[\]|()]")
 
 
@@ -106,7 +107,7 @@ def _compile(query: Query) -> _Pattern:
             # Compile the text first, so that the position in an error counts characters.
             for_text = re.compile(query.pattern, flags)
             encoded = query.pattern.encode()
-            if for_text.flags & re.IGNORECASE and not encoded.isascii():
+            if not encoded.isascii() and (query.ignore_case or _IGNORES_CASE.search(query.pattern)):
                 return _Pattern(lambda line: for_text.search(line.decode(errors="replace")), None)
             for_bytes = re.compile(encoded, flags)
             return _Pattern(for_bytes.search, for_bytes if is_literal(query.pattern) else None)

@@ -232,4 +232,5 @@ def test_case_is_ignored_beyond_ascii(pattern: str, lines: list[int]) -> None:
     assert numbers(Query(pattern, ignore_case=True), data) == numbers(Query(f"(?i){pattern}"), data) == lines
     assert numbers(Query(pattern, ignore_case=True, invert=True), data) == sorted({*range(1, 7)} - {*lines})
     assert find(Query(pattern, ignore_case=True, count_only=True), data)[1].count == len(lines)
+    assert numbers(Query(f"(?i:{pattern})"), data) == lines
     assert numbers(Query("é"), data) == [1]
