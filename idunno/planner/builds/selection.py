@@ -28,7 +28,7 @@ from idunno.models.known.credentials import is_credential
 from idunno.planner.builds.context import BuildContext
 from idunno.planner.builds.dockerignore import DockerIgnore
 from idunno.planner.projects.folder import HIDDEN, SCANNED_MAX, Folder, is_installed, joined, parents
-from idunno.planner.projects.local_databases import local_databases
+from idunno.planner.projects.local_databases import local_databases, served_logins
 from idunno.planner.projects.sending import CREDENTIALS
 from idunno.planner.starts.recipes import of_all_stages
 from idunno.planner.starts.shell import lines_of
@@ -91,10 +91,7 @@ class Selection:
         if exposed := [name for name in self._exposed if name in context.entries]:
             yield f"the build gets {some_of(exposed)}, which may hold credentials: use `--secret`"
         if databases := [self._in_project(name) for name in self._local_databases()]:
-            yield (
-                f"the image gets {some_of(databases)}, which Git ignores, so its rows and logins would be served: "
-                f"to leave it out, add the line `{databases[0]}` to {IGNORE}"
-            )
+            yield f"the image gets {served_logins(databases)}"
         if links := context.outward_links():
             yield f"the image lacks the targets of the symbolic links {some_of(links)}: copy them into the project"
         small = [name for name in context.files() if 100 < context.entries[name].st_size < 200]

@@ -41,6 +41,7 @@ from idunno.planner.projects.declarations import declared_pythons
 from idunno.planner.projects.differences import READS_ENV_FILE, left_out_env_file
 from idunno.planner.projects.drafts import draft_advice
 from idunno.planner.projects.folder import HIDDEN, Folder, parents
+from idunno.planner.projects.local_databases import served_logins
 from idunno.planner.projects.services import folder_for
 from idunno.planner.projects.web_app import web_version
 from idunno.planner.runs.options import ProjectOptions
@@ -306,6 +307,8 @@ def _finished(
     if folder is not None and (exposed := some_of(sending.exposed(folder, found.files))):
         warning = f"warning: every user can read {exposed}, which may hold credentials: see `idunno docs projects`"
         found = replace(found, notes=[*found.notes, warning])
+    if folder is not None and (databases := sending.ignored_databases(folder, found.files)):
+        found = replace(found, notes=[*found.notes, f"warning: the version gets {served_logins(databases)}"])
 
     launch = msgspec.structs.replace(launch, route=options.route or launch.route, env={**launch.env, **options.env})
     found = _with_launch(found, launch, folder, is_discovered=is_discovered)

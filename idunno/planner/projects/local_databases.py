@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from idunno.base.text import some_of
 from idunno.models.hosted.companions import is_duckdb
+from idunno.models.kinds.ignore_file import IGNORE
 
 if TYPE_CHECKING:
     from pathspec import GitIgnoreSpec
@@ -32,6 +34,14 @@ def local_databases(root: Path, sizes: Mapping[str, int]) -> list[str]:
         return next((one for one in verdicts if one is not None), False)
 
     return [name for name, size in sizes.items() if _is_database(root / name, size) and is_ignored(root / name)]
+
+
+def served_logins(databases: Sequence[str]) -> str:
+    """The end of a warning, after what gets them."""
+    return (
+        f"{some_of(databases)}, which Git ignores, so its rows and logins would be served: "
+        f"to leave it out, add the line `{databases[0]}` to {IGNORE}"
+    )
 
 
 def _is_database(path: Path, size: int) -> bool:

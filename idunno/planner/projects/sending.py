@@ -25,6 +25,7 @@ from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.usage import FileNames, is_model_file
 from idunno.models.known.credential_files import CONFIGURATION, has_password, is_credential_file, is_credential_store
 from idunno.planner.projects.folder import HIDDEN, TESTS, Folder, joined, parents
+from idunno.planner.projects.local_databases import local_databases
 
 CREDENTIALS: Final = "credentials"
 PLACEHOLDER: Final = ".keep"
@@ -149,6 +150,12 @@ def exposed(folder: Folder, sent: Sequence[ModelFile]) -> list[str]:
         for name in names
         if name in stores or is_credential_file(name, folder.text) or has_password(name, folder.text)
     ]
+
+
+def ignored_databases(folder: Folder, sent: Sequence[ModelFile]) -> list[str]:
+    """The sent databases that Git ignores, unless .idunnoignore asks for them. Raises OSError."""
+    sizes = {file.name: file.size for file in sent if file.path and file.name in folder.files}
+    return [name for name in local_databases(folder.root, sizes) if not folder.ignore.sends(name)]
 
 
 def credential_stores(folder: Folder, names: Collection[str]) -> list[str]:

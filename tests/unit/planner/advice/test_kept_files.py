@@ -250,3 +250,18 @@ def test_a_recommended_container_names_a_database_without_a_suffix():
     files = {".gitignore": "devdata", "devdata": "SQLite format 3".ljust(512, "\0")}
     app = {"app.py": f"{FLASK}import subprocess\nsubprocess.run(['ffmpeg'])"}
     assert "`devdata`" in report(APP | files | app)
+
+
+@pytest.mark.parametrize(
+    ("files", "is_named"),
+    [
+        ({}, True),
+        ({".gitignore": ""}, False),
+        ({"app.py": FLASK}, False),
+        ({".idunnoignore": "dev.db"}, False),
+        ({".idunnoignore": "!dev.db"}, False),
+    ],
+)
+def test_a_database_that_git_ignores_is_named_if_the_sandbox_gets_it(files, is_named):
+    project = {"app.py": f"{FLASK}import sqlite3\nsqlite3.connect('dev.db')", "dev.db": "rows", ".gitignore": "*.db"}
+    assert ("`dev.db`" in report(APP | project | files)) == is_named
