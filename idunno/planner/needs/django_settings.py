@@ -231,8 +231,10 @@ class _Settings:
                 return [self._dict([*((None, one) for one in others), *named])]
             case ast.BinOp(left, ast.BitOr(), right):
                 return [self._dict([(None, left), (None, right)])]
-            case ast.Subscript(owner, key) | ast.Call(ast.Attribute(owner, "get"), [key, *_]):
+            case ast.Subscript(owner, key):
                 return self._entries(owner, key) or [...]
+            case ast.Call(ast.Attribute(owner, "get"), [key, *_]) if entries := self._entries(owner, key):
+                return entries
             case ast.Call(ast.Name(name), [], []) if name in self._functions:
                 return self._result(name)
             case ast.IfExp(test, body, otherwise):

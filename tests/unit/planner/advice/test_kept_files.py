@@ -48,6 +48,7 @@ def kept(files, environment=None):
         (sqlite("str(BASE_DIR / 'data' / 'shop.db')"), None, ["data/"]),
         (sqlite("BASE_DIR / env('FILE', default='db.sqlite3')"), None, DB),
         (sqlite("os.environ.get('FILE', '/var/shop/db')"), None, ["/var/shop/db"]),
+        (sqlite("load().get('FILE', 'db.sqlite3')"), None, DB),
         (sqlite("':memory:'"), None, []),
         (sqlite("'file:shop?mode=memory'"), None, []),
         (SERVER, None, []),
