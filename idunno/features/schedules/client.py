@@ -28,7 +28,6 @@ from idunno.features.schedules.api import (
 )
 from idunno.features.schedules.core.cron import step_note
 from idunno.jobs.datasets.pieces import options_of
-from idunno.jobs.withheld import withheld_note
 from idunno.scheduler.api.calls import GET_JOB, GetJob, JobInfo
 from idunno.wire.calls import A, Empty, Method, Q
 
@@ -149,6 +148,8 @@ async def _warn_of_withheld(client: Base, spec: ScheduleSpec) -> None:
     """Its runs say so too, but nobody may be watching them."""
     if not spec.dataset.keep:
         return
+    from idunno.jobs.withheld import withheld_note  # it would slow every command
+
     try:
         target = await job_target(client, spec.dataset.model, client._deadline())
         signatures = await target.reader_signatures()
