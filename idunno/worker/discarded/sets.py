@@ -123,7 +123,8 @@ class DiscardedSets:
             try:
                 await on_disk(partial(sandbox.folder.use, lambda: path.rename(self._parent / record.name)))
             except DiskFailed as error:
-                self._finish(replace(record, ended_ms=self._wall_ms(), is_gone=True, not_kept=str(error)))
+                log.warning("discarded files not kept", extra=_about(record, error))
+                self._finish(_lost(replace(record, ended_ms=self._wall_ms()), str(error)))
                 return
             if not self._is_closed:
                 self._tasks.begin(self._inspect(record), "inspection of discarded files")
@@ -154,7 +155,7 @@ class DiscardedSets:
             except DiskFailed as error:
                 log.warning("discarded files not inspected", extra=_about(record, error))
             await asyncio.sleep(SWEEP_S if attempts_left else 0)
-        return replace(record, files=["unknown files"], is_gone=True, not_kept="its node could not read it")
+        return _lost(record, "its node could not read it")
 
     def _finish(self, record: SetRecord) -> None:
         self.records[record.name] = record
@@ -289,6 +290,11 @@ class DiscardedSets:
 
     def _folder(self, name: str) -> SetFolder:
         return SetFolder(self._parent / name)
+
+
+def _lost(record: SetRecord, why: str) -> SetRecord:
+    """That of a set which was never inspected, and so may have had data."""
+    return replace(record, files=["unknown files"], is_gone=True, not_kept=why)
 
 
 def _about(record: SetRecord, error: Exception) -> dict[str, str]:

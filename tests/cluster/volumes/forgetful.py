@@ -76,6 +76,23 @@ def serving_cluster(nodes, **settings):
     return cluster
 
 
+def problems(cluster):
+    return {(one["kind"], one["level"]) for one in cluster.json("status")["attention"]}
+
+
+def evict(folder, image=""):
+    """Another app needs its memory, and its notes come back."""
+    with serving_cluster(1, model_memory="400MB") as cluster:
+        app, other = Forgetful(cluster, folder, image=image), Forgetful(cluster, folder, name="other")
+        app.deploy()
+        notes = app.add()
+        app.call("grow/220")
+        other.deploy()
+        other.call("grow/220")
+        until(lambda: ("state-lost", "soon") in problems(cluster), "the eviction")
+        app.assert_rescued(notes)
+
+
 def notes_in(folder):
     """What each store has in the working directory of a saved set. Chroma is opened by its app."""
     found = {"pickle": pickle.loads((folder / "index/notes.pkl").read_bytes())}

@@ -10,7 +10,7 @@ from idunno.base.errors import NotFound, PermissionDenied
 from tests.cluster.harness import until
 from tests.cluster.terminal import Terminals
 from tests.cluster.users import log_in
-from tests.cluster.volumes.forgetful import PATHS, Forgetful, serving_cluster
+from tests.cluster.volumes.forgetful import PATHS, Forgetful, evict, problems, serving_cluster
 
 SCRATCH = """
 import pathlib, tempfile
@@ -38,10 +38,6 @@ def app(cluster, tmp_path):
     until(lambda: not list(cluster.directory.glob("n*/discarded/*")), "the removal of its sets")
 
 
-def problems(cluster):
-    return {(one["kind"], one["level"]) for one in cluster.json("status")["attention"]}
-
-
 def test_every_end_of_its_process_leaves_the_rows(tmp_path):
     with serving_cluster(1) as cluster:
         app = Forgetful(cluster, tmp_path)
@@ -52,15 +48,7 @@ def test_every_end_of_its_process_leaves_the_rows(tmp_path):
 
 
 def test_an_evicted_app_leaves_its_rows(tmp_path):
-    with serving_cluster(1, model_memory="350MB") as cluster:
-        app, other = Forgetful(cluster, tmp_path), Forgetful(cluster, tmp_path, name="other")
-        app.deploy()
-        notes = app.add()
-        app.call("grow/200")
-        other.deploy()
-        other.call("grow/200")
-        until(lambda: ("state-lost", "soon") in problems(cluster), "the eviction")
-        app.assert_rescued(notes)
+    evict(tmp_path)
 
 
 def test_a_short_disk_keeps_a_small_set_and_says_which_it_does_not_keep(tmp_path):

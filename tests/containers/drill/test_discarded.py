@@ -3,7 +3,7 @@
 import pytest
 
 from tests.cluster.harness import until
-from tests.cluster.volumes.forgetful import Forgetful, serving_cluster
+from tests.cluster.volumes.forgetful import Forgetful, evict, serving_cluster
 from tests.containers.drill.machines import CLUSTER, FILES, HOME, PYTHON, plain_machine
 from tests.containers.engine import web_image_with
 
@@ -37,6 +37,10 @@ def test_every_end_leaves_the_rows_of_sqlite_chroma_a_pickle_and_uploads(engine,
         app.said("config", app.name, "--unset", "volume")
         app.said("volume", "delete", app.name, "--yes")
         app.take_over()
+
+
+def test_an_evicted_container_leaves_its_rows(engine, tmp_path, python311):
+    evict(tmp_path, python311)
 
 
 @pytest.mark.core

@@ -58,7 +58,7 @@ class SimChannel:
 
     signature = None
     links = ()
-    activity = SimpleNamespace(has_mismatch=False, last_begun=0)
+    activity = SimpleNamespace(has_mismatch=False, has_unopened_gpus=False, last_begun=0)
     replay = SimpleNamespace(records=list)
 
     def __init__(
