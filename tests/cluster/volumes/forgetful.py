@@ -76,21 +76,22 @@ def serving_cluster(nodes, **settings):
     return cluster
 
 
-def problems(cluster):
-    return {(one["kind"], one["level"]) for one in cluster.json("status")["attention"]}
-
-
 def evict(folder, image=""):
-    """Another app needs its memory, and its notes come back."""
+    """Two apps outgrow the memory, and the notes of the one that gives way come back."""
+
+    def evicted():
+        return [one["model"] for one in cluster.json("status")["attention"] if one["kind"] == "state-lost"]
+
     with serving_cluster(1, model_memory="400MB") as cluster:
-        app, other = Forgetful(cluster, folder, image=image), Forgetful(cluster, folder, name="other")
-        app.deploy()
-        notes = app.add()
-        app.call("grow/220")
-        other.deploy()
-        other.call("grow/220")
-        until(lambda: ("state-lost", "soon") in problems(cluster), "the eviction")
-        app.assert_rescued(notes)
+        apps = {name: Forgetful(cluster, folder / name, name=name, image=image) for name in ("one", "other")}
+        notes = {}
+        for name, app in apps.items():
+            app.deploy()
+            notes[name] = app.add()
+        for app in apps.values():
+            app.call("grow/220")
+        name = until(evicted, "the eviction")[0]
+        apps[name].assert_rescued(notes[name])
 
 
 def notes_in(folder):

@@ -10,7 +10,7 @@ from idunno.base.errors import NotFound, PermissionDenied
 from tests.cluster.harness import until
 from tests.cluster.terminal import Terminals
 from tests.cluster.users import log_in
-from tests.cluster.volumes.forgetful import PATHS, Forgetful, evict, problems, serving_cluster
+from tests.cluster.volumes.forgetful import PATHS, Forgetful, evict, serving_cluster
 
 SCRATCH = """
 import pathlib, tempfile
@@ -36,6 +36,10 @@ def app(cluster, tmp_path):
     yield app
     cluster.command("undeploy", app.name, "--delete-volume")
     until(lambda: not list(cluster.directory.glob("n*/discarded/*")), "the removal of its sets")
+
+
+def problems(cluster):
+    return {(one["kind"], one["level"]) for one in cluster.json("status")["attention"]}
 
 
 def test_every_end_of_its_process_leaves_the_rows(tmp_path):
