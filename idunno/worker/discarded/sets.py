@@ -43,7 +43,7 @@ INSPECTIONS_AT_ONCE: Final = 2
 INSPECTIONS_MAX: Final = 120
 """The attempts for one set, over an hour."""
 TAKEOVER_S: Final = 120.0
-"""How long a start waits for the inspection of the set that it takes over."""
+"""How long a start waits for the set that it takes over, before and after its load."""
 
 
 @dataclass(slots=True)
@@ -201,19 +201,22 @@ class DiscardedSets:
         return str(self._folder(name).files) if may_read and has_new_path else ""
 
     async def _note_takeover(self, volume: VolumeMount) -> None:
+        """A load waits for this, and the removal of another app's set may take long."""
+        try:
+            async with asyncio.timeout(TAKEOVER_S), self._one_change:
+                await self._record_takeover(volume)
+        except (DiskFailed, TimeoutError) as error:  # the set stays, and the next start tries again
+            log.warning("takeover of discarded files not recorded", extra={"model": volume.model, "error": repr(error)})
+
+    async def _record_takeover(self, volume: VolumeMount) -> None:
         folder = SetFolder(Path(volume.discarded).parent)
-        async with self._one_change:
-            if (record := self.records.get(folder.path.name)) is None:
-                return
-            try:
-                taken = await folder.taken_by(volume.files)
-                record = await folder.inspected(replace(record, taken=list(taken), offered_to=list(volume.paths)))
-            except DiskFailed as error:  # the next start tries again
-                log.warning("takeover of discarded files not recorded", extra=_about(record, error))
-                return
-            self.records[record.name] = record
-            await self._store(record)
-            self._changed.set()
+        if (record := self.records.get(folder.path.name)) is None:
+            return
+        taken = await folder.taken_by(volume.files)
+        record = await folder.inspected(replace(record, taken=list(taken), offered_to=list(volume.paths)))
+        self.records[record.name] = record
+        await self._store(record)
+        self._changed.set()
 
     # -- the bounds --------------------------------------------------------------------------------
 
