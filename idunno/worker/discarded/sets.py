@@ -61,7 +61,7 @@ class AppProcess:
 
 
 class DiscardedSets:
-    """`directory`: the node's. Call `on_change` when a model has changed."""
+    """The sets in a node's `directory`. Call `on_change` when a model has changed."""
 
     def __init__(self, directory: str, limits: Limits, cluster: Log, wall_ms: Callable[[], int]) -> None:
         self._directory, self._parent = Path(directory), Path(directory, DISCARDED)

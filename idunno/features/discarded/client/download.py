@@ -17,7 +17,7 @@ from idunno.models.hosted.volumes import DISCARDED_DAYS
 
 
 async def sets_of(client: Base, model: str) -> DiscardedReport:
-    """It warns of what the report lacks."""
+    """The model's sets. A warning names the nodes whose sets are missing."""
     report = await client._call(DISCARDED, AskSets(model))
     if report.unknown:
         log.warning("warning: the discarded files on %s are not known: see `idunno members`", some_of(report.unknown))

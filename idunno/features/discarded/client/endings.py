@@ -27,7 +27,7 @@ def _ignore(loss: Finding) -> None:
 
 
 async def report_of(client: Base, model: str, *, with_own_paths: bool = False) -> api.DiscardedReport:
-    """For a notice, which must not fail its command."""
+    """The model's sets, for a notice. An error gives an empty report, so the command goes on."""
     try:
         return await client.session.call(api.DISCARDED, api.AskSets(model, with_own_paths), timeout_s=REPORT_S)
     except IdunnoError as error:  # a node of an earlier release has no such report
@@ -36,8 +36,8 @@ async def report_of(client: Base, model: str, *, with_own_paths: bool = False) -
 
 
 async def before_ending(client: Base, model: str, warn: Warn, *, found: Found = _ignore, leaving: str = "") -> None:
-    """Call it before a change that ends the model's processes. The user may add a volume first, or
-    refuse, which raises. `found` also gets each loss. `leaving`: their node, if that leaves."""
+    """Name the files that the end of the model's processes discards. The user may add a volume
+    first, or refuse, which raises. `found` also gets each loss. `leaving`: their leaving node."""
     paths = await paths_to_add(client, model, warn, found=found, leaving=leaving)
     if paths and client._loss_prompt is not None:
         await client._loss_prompt.add_volume(model, paths)

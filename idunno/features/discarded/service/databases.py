@@ -21,7 +21,7 @@ class _Inspection(NamedTuple):
 
 
 class Databases:
-    """Call `refresh` every few seconds."""
+    """This node's databases outside a volume. Call `refresh` every few seconds."""
 
     def __init__(self, machine: MachineState, sets: DiscardedSets) -> None:
         self._machine, self._sets = machine, sets

@@ -25,7 +25,7 @@ SETTLE_S: Final = ASK_S - 1.5
 
 
 class DiscardedService:
-    """Registers its handlers."""
+    """The handlers for discarded files, which it registers."""
 
     def __init__(self, node: NodeContext, sets: DiscardedSets) -> None:
         self._node, self._machine, self._sets = node, node.machine, sets

@@ -26,7 +26,7 @@ PAUSE_GROWTH: Final = 1.25
 
 
 class GpuInventory:
-    """`discover` blocks. `offer` gets all usable GPUs whenever there are more of them."""
+    """The GPUs found so far. `discover` blocks. `offer` gets all usable ones when more appear."""
 
     def __init__(
         self, found: Discovered, discover: Callable[[], Discovered], offer: Callable[[tuple[Gpu, ...]], None]
