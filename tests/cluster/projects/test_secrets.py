@@ -1,5 +1,6 @@
 """Variables and secrets on real nodes."""
 
+import contextlib
 import itertools
 import subprocess
 import sys
@@ -165,6 +166,10 @@ def test_processes_end_with_their_right(cluster, admin, project):
     def ends(pid):
         until(lambda: not Path(f"/proc/{pid}").exists(), "the end of the process")
 
+    def output_if_ready():  # a gateway learns of the model's return a moment after `model` shows it
+        with contextlib.suppress(idunno.NotReady):
+            return ask(admin, "hers")
+
     with log_in(cluster, "ana") as ana:
         ana.set_secret("TOKEN", "first")
         ana.deploy("hers", project, secrets=["TOKEN"], workers=1)
@@ -176,8 +181,7 @@ def test_processes_end_with_their_right(cluster, admin, project):
         ana.remove_secret("TOKEN", force=True)
         ends(pid)
         ana.set_secret("TOKEN", "second")
-        until(lambda: ana.model("hers").state == "deployed", "the model's return")
-    output = ask(admin, "hers")
+    output = until(output_if_ready, "the model's return")
     assert output["token"] == "second"
     cluster.look("users", "revoke", "ana")
     ends(output["pid"])
