@@ -233,12 +233,10 @@ class Sandbox:
             log.exception("limits of a process not watched")
             self.kill_for("its limits could not be watched")
 
-    def kill_if_too_large(self) -> bool:
-        """Check `memory_limit` now. Returns whether the process was above it."""
-        why = above_own_limit(self.memory_bytes, self.memory_limit) if self.memory_limit else ""
-        if why:
+    def kill_if_too_large(self) -> None:
+        """Check `memory_limit` now."""
+        if self.memory_limit and (why := above_own_limit(self.memory_bytes, self.memory_limit)):
             self.kill_for(why)
-        return bool(why)
 
     def kill_for(self, kill_reason: str) -> None:
         if not self.pipes.exited.is_set():

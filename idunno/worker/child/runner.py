@@ -185,7 +185,8 @@ class ChildRunner:
         loaded = await self._call(replace(request, folder=self._folder, gpu=self._gpu), Loaded, LOAD, timeout_s)
         if (loaded.device and loaded.device.id) != (self._gpu and self._gpu.device.id):
             await self._exchange.fail_protocol("it reported another device than it was given")
-        if sandbox.kill_if_too_large():  # a quick load ends before the next check
+        sandbox.kill_if_too_large()  # a quick load ends before the next check
+        if sandbox.kill_reason:  # also from a check that came while its response was on the way
             await self._exchange.fail_as_dead()
 
         process.is_web = request.runtime == WEB

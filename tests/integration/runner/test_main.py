@@ -502,3 +502,21 @@ async def test_process_survives_a_task_cancelled_between_turns_and_scores_each_r
     assert [line["query"] for line in lines(tmp_path / "turns")] == [
         line["query"] for line in lines(tmp_path / "whole")
     ]
+
+
+@pytest.mark.slow
+def test_a_load_fails_if_a_limit_kills_the_process_while_its_response_is_on_the_way(tmp_path, monkeypatch):
+    call, limit, runners = exchange.Exchange.call, "it is above its limit", []
+
+    async def call_then_kill(*arguments):
+        response = await call(*arguments)
+        runners[0].kill_for(limit)
+        return response
+
+    async def work(runner):
+        runners.append(runner)
+        with pytest.raises(ModelFailed, match=limit):
+            await runner.load(Load(str(digits(tmp_path)), "onnx", 1), ProcessRole("digits"), timeout_s=LIMIT_S)
+
+    monkeypatch.setattr(exchange.Exchange, "call", call_then_kill)
+    with_child(work, tmp_path)
