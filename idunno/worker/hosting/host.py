@@ -247,7 +247,7 @@ class ModelHost:
         await asyncio.gather(self.restarts.close(), *last_work)
         await self.queue.close()
         await self._tasks.ended()
-        await self._end_all(reason)
+        await self._end_all(self._explained(reason))
         await self.setup.close()
         self._loader.unregister(self.key, self)
 
@@ -311,9 +311,7 @@ class ModelHost:
 
     def on_exit(self, process: Process, reason: Reason) -> None:
         if process.child is not None and (process.has_served or reason is reasons.LOAD_FAILED):
-            if reason is reasons.UNASSIGNED:  # by now this node's log has the cause
-                reason = self._settings.why_unassigned(self.key)
-            self._loader.ends.add(self.key, process.child.pid, reason, had_state=self.is_single)
+            self._loader.ends.add(self.key, process.child.pid, self._explained(reason), had_state=self.is_single)
         if not self.processes.records and self.state in ("asleep", "waiting for memory"):
             self.let_go()
             self._loader.idle_changed.set()
@@ -325,6 +323,10 @@ class ModelHost:
     def _is_doubtful(self) -> bool:
         """Whether a proof must load it. Only a failure is worth waking one that may sleep."""
         return self.key in self._loader.failures if self.sleep_after_s else not self._loader.is_proved(self.key)
+
+    def _explained(self, reason: Reason) -> Reason:
+        """The reason with the cause of a withdrawal, which may reach this node only by the exit."""
+        return self._settings.why_unassigned(self.key) if reason is reasons.UNASSIGNED else reason
 
     def _report_sleep(self) -> None:
         if self.sleep_after_s:

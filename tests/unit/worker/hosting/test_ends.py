@@ -4,6 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from idunno.base.errors import NotReady
+from idunno.worker.hosting.restarts import SettingsSource
+from idunno.worker.processes import reasons
 from tests.support.worker import until
 from tests.unit.worker.hosting.support import full_world, states
 from tests.unit.worker.support import Processes
@@ -48,3 +50,15 @@ async def test_lost_state_and_crashes_are_remembered(tmp_path):
         processes.die_idle()
         await until(lambda: len(w.agent.process_ends("a")) == 2)
         assert [one.cause for one in w.agent.process_ends("a")] == ["crash", "memory"]
+
+
+@pytest.mark.real_time
+async def test_the_log_and_the_record_give_the_same_reason_for_a_withdrawal(tmp_path, monkeypatch):
+    monkeypatch.setattr(SettingsSource, "why_unassigned", lambda self, key: reasons.STOPPED)
+    processes = Processes()
+    async with full_world(tmp_path, processes, "a", room_for=1) as w:
+        w.scheduler.assign()
+        await until(lambda: w.agent.process_ends("a"))
+        assert [one.cause for one in w.agent.process_ends("a")] == [reasons.STOPPED.cause]
+        (line,) = processes.notes
+        assert reasons.STOPPED.text in line
