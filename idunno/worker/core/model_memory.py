@@ -14,7 +14,7 @@
 #         task's model never evict each other in turn.
 # Rule 6: Growth ends an app with state only above a limit that the user set, and never the last
 #         model. When the machine itself runs out, the memory guard acts.
-# Rule 7: A version that is being replaced ends no app's state to load again.
+# Rule 7: A version that is being replaced, or only finishes its tasks, ends no app's state to load.
 # Rule 8: Each GPU is a second budget, with the same order of eviction. A model for a GPU has one
 #         process, on the device that has the most room when it is loaded.
 # Rule 9: A caller may be waiting for the target of its link. So that target neither evicts nor
@@ -262,7 +262,7 @@ class ModelMemory:
         if missing <= 0:
             return None
         rivals = {other: one for other, one in self._rivals_of(key, now_ms).items() if gpu in (None, one.gpu)}
-        if is_replaced := bool(self.successors(key)):
+        if is_replaced := self.is_replaced(key):
             rivals = {other: one for other, one in rivals.items() if not one.is_single}
         order = self._in_order(rivals, now_ms, key)
         size_of = _measure_of(gpu)

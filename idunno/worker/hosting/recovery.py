@@ -114,7 +114,7 @@ class Recovery:
             self._begin_backoff("died")  # the restart waits for the volume
             return error
         if isinstance(error, NotReady | Exhausted):
-            self._memory_failures += not self._loader.memory.successors(self._key)  # that is no fault
+            self._memory_failures += not self._loader.memory.is_replaced(self._key)  # that is no fault
             if self._memory_failures >= RESTARTS_MAX:
                 self._loader.record_failure(self._key, str(error))
             self._begin_backoff("no memory")

@@ -41,6 +41,7 @@ class Checks(Truth):
         if not process.is_standby:
             self._check_memory_of_load(process, others)
             self._check_reason_of_load(process)
+        process.is_withdrawn = process.key[1] not in app.versions  # it only finishes the version's tasks
         self.history[process.key].append(process)
 
     def _check_memory_of_load(self, process, others):

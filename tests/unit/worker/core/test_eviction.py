@@ -84,6 +84,15 @@ def test_a_replaced_version_waits_for_its_successor_to_fail_and_ends_no_state():
     assert memory.make_room(OLD, LATER_MS, PLENTY).can_load
 
 
+def test_a_version_that_only_finishes_its_tasks_ends_no_state():
+    memory = worker(2 * GB, NOTES, NEW)
+    memory.models[OLD].is_assigned = False
+    assert memory.make_room(OLD, LATER_MS, PLENTY) == WAIT
+    memory = worker(2 * GB, PLAIN, NEW)
+    memory.models[OLD].is_assigned = False
+    assert memory.make_room(OLD, LATER_MS, PLENTY) == Step(unload=(PLAIN,))
+
+
 def test_state_is_not_lost_for_memory_that_a_loading_stateless_model_will_give():
     memory = worker(2 * GB, NOTES)
     start(memory, PLAIN)
