@@ -266,11 +266,9 @@ class ModelMemory:
             rivals = {other: one for other, one in rivals.items() if not one.is_single}
         order = self._in_order(rivals, now_ms, key)
         size_of = _measure_of(gpu)
-        loading = [other for other, one in rivals.items() if one.is_starting]
-        harmless = [rivals[other] for other in loading if not rivals[other].is_single or self.is_replaced(other, key)]
-        soon = sum(map(size_of, harmless))
+        soon = sum(map(size_of, self._harmless_once_loaded(rivals, key)))
         step = eviction.plan(rivals, order, missing, now_ms, size_of=size_of, expected=expected, soon=soon)
-        is_in_the_way = is_replaced or bool(loading)
+        is_in_the_way = is_replaced or any(one.is_starting for one in rivals.values())
         return WAIT if step is None and is_in_the_way and missing > expected else step
 
     def _plan_shrink(
@@ -282,7 +280,15 @@ class ModelMemory:
         users = [one for one in self.resident.values() if gpu in (None, one.gpu) and one.staying and not one.is_pinned]
         may_end_all = bool(order) and len(order) == len(users)
         last = order[-1].key if may_end_all else None
-        return eviction.plan(rivals, order, missing, now_ms, size_of=_measure_of(gpu), stays=last)
+        size_of = _measure_of(gpu)
+        soon = sum(map(size_of, self._harmless_once_loaded(rivals)))
+        return eviction.plan(rivals, order, missing, now_ms, size_of=size_of, stays=last, soon=soon)
+
+    def _harmless_once_loaded(self, rivals: Mapping[Key, Model], loading: Key | None = None) -> list[Model]:
+        """The rivals that still start, and can then end with no loss of state. `loading`: as in
+        `successors`."""
+        starting = {key: one for key, one in rivals.items() if one.is_starting}
+        return [one for key, one in starting.items() if not one.is_single or self.is_replaced(key, loading)]
 
     def _rivals_of(self, key: Key, now_ms: int) -> dict[Key, Model]:
         """The models whose memory a load of this one may take."""

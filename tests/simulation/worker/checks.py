@@ -41,7 +41,9 @@ class Checks(Truth):
         if not process.is_standby:
             self._check_memory_of_load(process, others)
             self._check_reason_of_load(process)
-        process.is_withdrawn = process.key[1] not in app.versions  # it only finishes the version's tasks
+        # A withdrawn version finishes its tasks and ends, even if a rollback has asked for it again.
+        has_withdrawn_sibling = any(one.is_withdrawn for one in self.of(process.key, "serving"))
+        process.is_withdrawn = has_withdrawn_sibling or process.key[1] not in app.versions
         self.history[process.key].append(process)
 
     def _check_memory_of_load(self, process, others):
@@ -194,7 +196,7 @@ class Checks(Truth):
             self.fail("polls tell who sleeps", f"polls say {sleeper}")
 
     def _idle_since_s(self, app, running):
-        if app.keep or app.pending or app.open_restarts:
+        if app.keep or app.pending or app.open_restarts or self.has_tasks(app):  # a task may wait for a core
             return math.inf
         own = [max(one.loaded_s, one.work_ends_s, one.computes_until_s, one.request_s) for one in running]
         ended = [one.changed_s if not one.alive else math.inf for one in self.history[running[0].key] if one.end]

@@ -8,6 +8,8 @@ from tests.simulation.worker.apps import now_s
 from tests.simulation.worker.processes import Process
 
 TRACE_LINES = 30
+LEFTOVER_S = 60.0
+"""How long after its withdrawal a version may still load, for work that was waiting for it."""
 
 
 class Truth:
@@ -19,6 +21,7 @@ class Truth:
         self.living = []
         self.history = defaultdict(list)  # by version: its processes, as they began to load
         self.asked = set()  # the versions that a request or task has found without a process
+        self._leftover_until_s = {}  # by withdrawn version
         self.is_ending = False  # the agent was told to stop
         self.changed_s = 0.0  # when any process last changed its state
         self.failures = {}  # by check: its first failure, with the trace up to it
@@ -52,6 +55,7 @@ class Truth:
             self.asked.add(key)
 
     def on_withdrawn(self, key):
+        self._leftover_until_s[key] = now_s() + LEFTOVER_S
         for process in self.history.get(key, ()):
             process.is_withdrawn = True
 
@@ -76,11 +80,14 @@ class Truth:
         is_outdated = process.revision != app.revision or app.open_restarts > 0
         return is_unwanted or is_outdated
 
+    def has_tasks(self, app):
+        return any(task.name == app.name for task in self.scheduler.tasks.values())
+
     def is_awaited(self, app, key):
         """Whether the worker has a reason to give the version a first process."""
         if key in self.asked or app.open_requests or app.open_restarts or key not in self.scheduler.ready:
             return True
-        if any(task.name == app.name for task in self.scheduler.tasks.values()):
+        if self.has_tasks(app):
             return True
         last = self.last_ended(key)
         if last is not None and last.end == "replaced":
@@ -95,6 +102,10 @@ class Truth:
     def is_short(self):
         """Whether all that runs and all that is asked for may not fit together."""
         demand = sum(one.app.need for one in self.counted()) + sum(app.need for app in self.first_loads())
+        for key, until_s in self._leftover_until_s.items():
+            app = self.apps[key[0]]
+            if now_s() < until_s and (key in self.asked or self.has_tasks(app)):
+                demand += app.need
         for app in self.apps.values():
             running = self.of((app.name, app.serving), "loading", "serving")
             tasks = sum(task.name == app.name for task in self.scheduler.tasks.values())

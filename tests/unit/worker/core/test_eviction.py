@@ -93,6 +93,13 @@ def test_a_version_that_only_finishes_its_tasks_ends_no_state():
     assert memory.make_room(OLD, LATER_MS, PLENTY) == Step(unload=(PLAIN,))
 
 
+def test_growth_ends_no_state_for_memory_that_a_loading_stateless_model_will_give():
+    memory = worker(3 * GB, NOTES, OLD)
+    start(memory, PLAIN, measured_bytes=GB)
+    grow(memory, NOTES, 3 * GB // 2)
+    assert memory.shrink(LATER_MS, PLENTY) == WAIT
+
+
 def test_state_is_not_lost_for_memory_that_a_loading_stateless_model_will_give():
     memory = worker(2 * GB, NOTES)
     start(memory, PLAIN)
