@@ -186,8 +186,7 @@ class ChildRunner:
         if (loaded.device and loaded.device.id) != (self._gpu and self._gpu.device.id):
             await self._exchange.fail_protocol("it reported another device than it was given")
         sandbox.kill_if_too_large()  # a quick load ends before the next check
-        if sandbox.kill_reason:  # also from a check that came while its response was on the way
-            await self._exchange.fail_as_dead()
+        await self._fail_if_killed()
 
         process.is_web = request.runtime == WEB
         process.has_state = process.is_web or sandbox.volume is not None
@@ -199,11 +198,17 @@ class ChildRunner:
             await own.count_changes_from_now()
             if process.has_state and not role.is_private:
                 await self._channels.folders.on_loaded(own, sandbox, self)
+            await self._fail_if_killed()
         if role.is_private:
             process.end_log()  # the rows of a replay or an example reach no log
         elif not role.is_standby:
             process.begin_serving(loaded.signature)
         return loaded
+
+    async def _fail_if_killed(self) -> None:
+        """A limit can kill the process after it has sent `Loaded`. It must replace no other."""
+        if self._sandbox.kill_reason:
+            await self._exchange.fail_as_dead()
 
     async def _set_up(self, request: Load, role: ProcessRole) -> OwnFolder:
         """Give the process the model's files, log and limits."""

@@ -32,6 +32,7 @@ from idunno.sandbox.host.sandboxes import Pipes, Sandbox, Sandboxes
 from idunno.worker.child import exchange
 from idunno.worker.child.factory import ChildFactory
 from idunno.worker.child.runner import ChildRunner
+from idunno.worker.hosting.own_folder import OwnFolder
 from idunno.worker.hosting.runner import ProcessRole
 from tests.support.worker import EXAMPLES, add_one, endless, labels, npy, output_under_way, png, until, zipped
 
@@ -505,18 +506,22 @@ async def test_process_survives_a_task_cancelled_between_turns_and_scores_each_r
 
 
 @pytest.mark.slow
-def test_a_load_fails_if_a_limit_kills_the_process_while_its_response_is_on_the_way(tmp_path, monkeypatch):
-    call, limit, runners = exchange.Exchange.call, "it is above its limit", []
+@pytest.mark.parametrize(
+    ("owner", "step", "is_writable"), [(exchange.Exchange, "call", False), (OwnFolder, "count_changes_from_now", True)]
+)
+def test_a_load_fails_if_a_limit_kills_the_process_after_its_response(tmp_path, monkeypatch, owner, step, is_writable):
+    original, limit, runners = getattr(owner, step), "it is above its limit", []
 
-    async def call_then_kill(*arguments):
-        response = await call(*arguments)
+    async def step_then_kill(*arguments):
+        result = await original(*arguments)
         runners[0].kill_for(limit)
-        return response
+        return result
 
     async def work(runner):
         runners.append(runner)
+        role = ProcessRole("digits", is_writable=is_writable)
         with pytest.raises(ModelFailed, match=limit):
-            await runner.load(Load(str(digits(tmp_path)), "onnx", 1), ProcessRole("digits"), timeout_s=LIMIT_S)
+            await runner.load(Load(str(digits(tmp_path)), "onnx", 1), role, timeout_s=LIMIT_S)
 
-    monkeypatch.setattr(exchange.Exchange, "call", call_then_kill)
+    monkeypatch.setattr(owner, step, step_then_kill)
     with_child(work, tmp_path)
