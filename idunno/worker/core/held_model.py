@@ -110,6 +110,11 @@ class Model(msgspec.Struct):
         return sum(map(self.bytes_of, self.staying))
 
     @property
+    def measured_bytes(self) -> int:
+        """What those processes hold now, without what is only reserved for them."""
+        return sum(one.measured_bytes for one in self.staying)
+
+    @property
     def present_bytes(self) -> int:
         """The memory of the processes that have started, and have not exited."""
         return sum(self.bytes_of(one) for one in self.records if one.state not in ("standby", "waiting"))

@@ -239,8 +239,9 @@ class ModelMemory:
         missing = max(self._staying_bytes() - self.limit, self._machine_lacks(available))
         if step := self._plan_shrink(stateless, missing, now_ms):
             return step
-        held = sum(process.measured_bytes for one in self.resident.values() for process in one.staying)
-        return self._plan_shrink(rivals, held - self.limit, now_ms) if self._strict else None
+        held = sum(one.measured_bytes for one in self.resident.values())
+        soon = sum(one.measured_bytes for one in self._harmless_once_loaded(rivals))
+        return self._plan_shrink(rivals, held - self.limit, now_ms, soon=soon) if self._strict else None
 
     def set_replaces(self, key: Key, old: Key) -> None:
         self.models[key].replaces = old
@@ -258,21 +259,26 @@ class ModelMemory:
 
     def _plan_load(self, key: Key, missing: int, now_ms: int, gpu: Gpu | None = None, expected: int = 0) -> Step | None:
         """Plan to free bytes for this model: of `gpu`, or else of the machine. None: nothing is
-        missing, or nothing can be freed. `expected`: as in eviction.plan."""
+        missing, or nothing can be freed. `expected`: as in eviction.plan. Raises NotReady if the
+        model only finishes its tasks, and would end an app's state: they can run elsewhere."""
         if missing <= 0:
             return None
         rivals = {other: one for other, one in self._rivals_of(key, now_ms).items() if gpu in (None, one.gpu)}
-        if is_replaced := self.is_replaced(key):
+        if spares_state := self.is_replaced(key) and any(one.is_single for one in rivals.values()):
             rivals = {other: one for other, one in rivals.items() if not one.is_single}
         order = self._in_order(rivals, now_ms, key)
         size_of = _measure_of(gpu)
         soon = sum(map(size_of, self._harmless_once_loaded(rivals, key)))
         step = eviction.plan(rivals, order, missing, now_ms, size_of=size_of, expected=expected, soon=soon)
-        is_in_the_way = is_replaced or any(one.is_starting for one in rivals.values())
-        return WAIT if step is None and is_in_the_way and missing > expected else step
+        if step is not None or missing <= expected:
+            return step
+        if spares_state and not self.models[key].is_assigned:
+            raise NotReady(f"model {key[0]} version {key[1]} is not held here any more")
+        is_in_the_way = self.successors(key) or any(one.is_starting for one in rivals.values())
+        return WAIT if is_in_the_way else None
 
     def _plan_shrink(
-        self, rivals: Mapping[Key, Model], missing: int, now_ms: int, gpu: Gpu | None = None
+        self, rivals: Mapping[Key, Model], missing: int, now_ms: int, gpu: Gpu | None = None, soon: int = 0
     ) -> Step | None:
         if missing <= 0:
             return None
@@ -280,9 +286,7 @@ class ModelMemory:
         users = [one for one in self.resident.values() if gpu in (None, one.gpu) and one.staying and not one.is_pinned]
         may_end_all = bool(order) and len(order) == len(users)
         last = order[-1].key if may_end_all else None
-        size_of = _measure_of(gpu)
-        soon = sum(map(size_of, self._harmless_once_loaded(rivals)))
-        return eviction.plan(rivals, order, missing, now_ms, size_of=size_of, stays=last, soon=soon)
+        return eviction.plan(rivals, order, missing, now_ms, size_of=_measure_of(gpu), stays=last, soon=soon)
 
     def _harmless_once_loaded(self, rivals: Mapping[Key, Model], loading: Key | None = None) -> list[Model]:
         """The rivals that still start, and can then end with no loss of state. `loading`: as in

@@ -325,7 +325,7 @@ class ModelHost:
         return self.key in self._loader.failures if self.sleep_after_s else not self._loader.is_proved(self.key)
 
     def _explained(self, reason: Reason) -> Reason:
-        """The reason with the cause of a withdrawal, which may reach this node only by the exit."""
+        """The reason, with why the version was withdrawn if this node knows that yet."""
         return self._settings.why_unassigned(self.key) if reason is reasons.UNASSIGNED else reason
 
     def _report_sleep(self) -> None:

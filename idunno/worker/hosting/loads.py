@@ -291,7 +291,7 @@ class ModelLoader:
         self.collect_request_times()
         # The model whose turn it is may be waiting for the memory of this one's caller. A version
         # that is being replaced may wait as long as the deploy, so others must not queue behind it.
-        skips_queue = self.memory.waiting_callers(key, self.now_ms()) or self.memory.is_replaced(key)
+        skips_queue = self.memory.waiting_callers(key, self.now_ms()) or self.memory.successors(key)
         turn = nullcontext() if skips_queue else self._load_lock
         try:
             async with asyncio.timeout(ROOM_S), turn:

@@ -156,7 +156,7 @@ class Recovery:
             try:
                 process = await self._loader.reserve(self._key)
             except NotReady:
-                if not self._loader.memory.successors(self._key):  # else it waits for the end of that deploy
+                if not self._loader.memory.is_replaced(self._key):  # else it waits for that deploy, or its close
                     raise
                 await asyncio.sleep(BACKOFF_FIRST_S)
         return process

@@ -41,7 +41,7 @@ class Checks(Truth):
         if not process.is_standby:
             self._check_memory_of_load(process, others)
             self._check_reason_of_load(process)
-        # A withdrawn version finishes its tasks and ends, even if a rollback has asked for it again.
+        # A withdrawn version finishes its tasks and ends, even after a rollback to it.
         has_withdrawn_sibling = any(one.is_withdrawn for one in self.of(process.key, "serving"))
         process.is_withdrawn = has_withdrawn_sibling or process.key[1] not in app.versions
         self.history[process.key].append(process)

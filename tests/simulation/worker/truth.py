@@ -99,13 +99,16 @@ class Truth:
         empty = [(app, key) for app, key in self.versions() if not self.of(key, "loading", "serving")]
         return [app for app, key in empty if self.is_awaited(app, key)]
 
+    def _leftover_loads(self):
+        """The withdrawn versions that have no process for their last requests and tasks."""
+        awaited = self.asked | {(task.name, task.version) for task in self.scheduler.tasks.values()}
+        recent = (key for key, until_s in self._leftover_until_s.items() if key[1] and now_s() < until_s)
+        return [key for key in recent if key in awaited and not self.of(key, "loading", "serving")]
+
     def is_short(self):
         """Whether all that runs and all that is asked for may not fit together."""
         demand = sum(one.app.need for one in self.counted()) + sum(app.need for app in self.first_loads())
-        for key, until_s in self._leftover_until_s.items():
-            app = self.apps[key[0]]
-            if now_s() < until_s and (key in self.asked or self.has_tasks(app)):
-                demand += app.need
+        demand += sum(self.apps[name].need for name, _ in self._leftover_loads())
         for app in self.apps.values():
             running = self.of((app.name, app.serving), "loading", "serving")
             tasks = sum(task.name == app.name for task in self.scheduler.tasks.values())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from idunno.base.errors import NotReady
 from idunno.worker.core.eviction import WAIT, Step
 from idunno.worker.core.model_memory import ModelMemory
 from idunno.worker.processes import reasons
@@ -87,10 +88,15 @@ def test_a_replaced_version_waits_for_its_successor_to_fail_and_ends_no_state():
 def test_a_version_that_only_finishes_its_tasks_ends_no_state():
     memory = worker(2 * GB, NOTES, NEW)
     memory.models[OLD].is_assigned = False
-    assert memory.make_room(OLD, LATER_MS, PLENTY) == WAIT
-    memory = worker(2 * GB, PLAIN, NEW)
+    with pytest.raises(NotReady):  # at once, since other loads queue behind it
+        memory.make_room(OLD, LATER_MS, PLENTY)
+
+
+@pytest.mark.parametrize(("loaded", "step"), [((PLAIN, NEW), Step(unload=(PLAIN,))), ((), Step(can_load=True))])
+def test_a_version_that_only_finishes_its_tasks_loads_where_no_state_is_at_stake(loaded, step):
+    memory = worker(max(len(loaded) * GB, GB // 2), *loaded, strict=False)
     memory.models[OLD].is_assigned = False
-    assert memory.make_room(OLD, LATER_MS, PLENTY) == Step(unload=(PLAIN,))
+    assert memory.make_room(OLD, LATER_MS, PLENTY) == step
 
 
 def test_growth_ends_no_state_for_memory_that_a_loading_stateless_model_will_give():
@@ -98,6 +104,9 @@ def test_growth_ends_no_state_for_memory_that_a_loading_stateless_model_will_giv
     start(memory, PLAIN, measured_bytes=GB)
     grow(memory, NOTES, 3 * GB // 2)
     assert memory.shrink(LATER_MS, PLENTY) == WAIT
+    grow(memory, NOTES, 5 * GB // 2)
+    grow(memory, PLAIN, 0)  # what is only reserved for it would not help
+    assert memory.shrink(LATER_MS, PLENTY).unload
 
 
 def test_state_is_not_lost_for_memory_that_a_loading_stateless_model_will_give():
