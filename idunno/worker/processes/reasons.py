@@ -20,7 +20,7 @@ class Reason(NamedTuple):
         return self.kind == "economy"
 
 
-UNASSIGNED: Final = Reason("ordered", "unassigned", "this worker no longer holds its version")
+UNASSIGNED: Final = Reason("ordered", "unassigned", "its version was stopped, replaced, removed or moved")
 STOPPED: Final = Reason("ordered", "stop", "a user has stopped the deployment")
 NODE_STOP: Final = Reason("ordered", "node-stop", "its node was stopped")
 SETTINGS: Final = Reason("ordered", "settings", "its settings have changed")
