@@ -54,7 +54,14 @@ class HttpCluster(Cluster):
 
     def processes(self, name: str, module: str = "") -> list[int]:
         """The node's process and those below it, as far as they run this module."""
-        return [one for one in family(self.pid(name)) if module.encode() in Path(f"/proc/{one}/cmdline").read_bytes()]
+        return [one for one in family(self.pid(name)) if _runs(one, module)]
+
+
+def _runs(process: int, module: str) -> bool:
+    try:
+        return module.encode() in Path(f"/proc/{process}/cmdline").read_bytes()
+    except (FileNotFoundError, ProcessLookupError):  # it has just ended
+        return False
 
 
 class Burst(NamedTuple):
