@@ -101,6 +101,7 @@ def test_the_order_is_that_of_looking_at_every_client(seed: int) -> None:
         times = {k: share.time for k, share in active.items()}
         if len(active) > 1:
             least = max(times.values()) - CREDIT_GRAINS * max(share.grain for share in active.values())
+            least -= max((active[k].returned for k in times if times[k] <= least), default=0)
             old, lagging = dict(times), sorted((k for k in times if times[k] <= least), key=lambda k: (times[k], k))
             while lagging:  # they close up to `least`, and keep their distances up to their own credit
                 credit = CREDIT_GRAINS * max(active[k].grain for k in lagging)

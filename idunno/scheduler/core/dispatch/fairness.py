@@ -7,10 +7,13 @@
 #         (start-time fair queueing, Goyal et al. 1996, section 2). A key that could not be served
 #         lags behind the next by at most CREDIT_GRAINS of the largest tasks, its own or others'.
 #         Keys that lag together keep such distances, because they may share a slow worker.
+#         Returned rows were never served, so they come on top until they are leased again. The
+#         largest such amount counts for all keys that lag.
 # Rule 3: The same clock shares between models (by weight) and between the clients of a model
 #         (weight 1 each).
 # Rule 4: The first key, the key furthest ahead and the largest grain are at the ends of sorted
-#         lists. So a task costs a search in these lists, not a scan of all keys.
+#         lists. So a task costs a search in these lists, not a scan of all keys. Only keys that lag
+#         beyond their credit are scanned.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
@@ -25,8 +28,8 @@ K = TypeVar("K", bound=str)
 WEIGHT_ONE: Final = 1_000
 """Weights are whole thousandths, as in the registry."""
 CREDIT_GRAINS: Final = 2
-"""The most that a key may lag, in tasks. Picking the key furthest behind causes a lag of at most
-one; the second allows for a returned task."""
+"""The most that a key may lag, in tasks, apart from returned rows. Picking the key furthest behind
+causes a lag of at most one; the second allows for a task that goes out of turn."""
 IDLE_KEPT_MAX: Final = 256
 """How many idle keys keep their debt. Beyond that the smallest debts are forgotten (each is about
 one task)."""
@@ -36,6 +39,7 @@ class _Share(msgspec.Struct):
     time: float = 0.0  # virtual: rows per weight 1
     weight: int = WEIGHT_ONE
     grain: float = 0.0  # how far the last task advanced `time`
+    returned: float = 0.0  # what refunds have taken off `time`, and no lease has added again
     active: bool = False
 
 
@@ -77,7 +81,7 @@ class FairClock(Generic[K]):
         if not share.active:
             self._raise_floor()
             share.time = max(share.time, self._floor)
-            share.active = True
+            share.active, share.returned = True, 0.0
             self._idle -= 1
             self._insert(key, share)
 
@@ -99,6 +103,7 @@ class FairClock(Generic[K]):
         if share is None:
             return
         grain = queries * WEIGHT_ONE / share.weight
+        share.returned = max(0.0, share.returned - grain)
         self._set(key, share, share.time + grain, grain)
         self._raise_floor()
 
@@ -106,7 +111,9 @@ class FairClock(Generic[K]):
         """Undo the charge for rows that were returned without a result."""
         share = self._shares.get(key)
         if share is not None:
-            self._set(key, share, share.time - queries * WEIGHT_ONE / share.weight, share.grain)
+            refunded = queries * WEIGHT_ONE / share.weight
+            share.returned = max(0.0, share.returned + refunded)  # a corrected estimate may be negative
+            self._set(key, share, share.time - refunded, share.grain)
 
     def level(self, stalled: set[K]) -> None:
         """Nothing can serve these active keys now. They must not hold back the time at which others
@@ -114,6 +121,7 @@ class FairClock(Generic[K]):
         others = (time for time, key in self._order if key not in stalled)
         time = next(others, self._floor)
         for key in stalled:
+            self._shares[key].returned = 0.0
             self._set(key, self._shares[key], max(time, self._shares[key].time), 0.0)
 
     def order(self) -> list[K]:
@@ -162,7 +170,8 @@ class FairClock(Generic[K]):
         least = self._order[-1][0] - max(self.credit, CREDIT_GRAINS * self._grains[-1])
         if self._order[0][0] >= least:
             return
-        lagging = self._order[: bisect_right(self._order, least, key=lambda entry: entry[0])]
+        least -= max(self._shares[key].returned for _, key in self._behind(least))
+        lagging = self._behind(least)
         grains = list(accumulate((self._shares[key].grain for _, key in lagging), max))
         time = least
         for at in reversed(range(len(lagging))):
@@ -172,6 +181,9 @@ class FairClock(Generic[K]):
             if at:
                 time -= min(old - lagging[at - 1][0], max(self.credit, CREDIT_GRAINS * grains[at]))
         self._order.sort()
+
+    def _behind(self, time: float) -> list[tuple[float, K]]:
+        return self._order[: bisect_right(self._order, time, key=lambda entry: entry[0])]
 
     def _prune(self) -> None:
         idle: Iterable[tuple[float, K]] = sorted((s.time, k) for k, s in self._shares.items() if not s.active)

@@ -10,7 +10,7 @@ from idunno.base.ids import NodeId
 from idunno.scheduler.core.common.decisions import Decisions
 from idunno.scheduler.core.common.messages import Held, Poll
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
-from idunno.scheduler.core.dispatch.fairness import FairClock
+from idunno.scheduler.core.dispatch.fairness import CREDIT_GRAINS, FairClock
 from idunno.scheduler.core.dispatch.leases import Lease, PollResult
 from idunno.scheduler.core.dispatch.queues import JobHead
 from tests.support.seeds import seeds
@@ -178,3 +178,54 @@ def test_a_flood_by_one_client_delays_another_by_one_task() -> None:
         dispatch.completed(lease.head.job, lease.task, turn)
     assert jobs[:4].count("small") == 2
     assert jobs[4:] == ["flood-0", "flood-0"]
+
+
+def clock_after_returns(served, rounds):
+    """Each round leases twelve tasks. Those of "dear" come back together, except the first."""
+    clock = FairClock()
+    for key in served:
+        clock.activate(key)
+    for _ in range(rounds):
+        leased = []
+        for _ in range(12):
+            leased.append(clock.order()[0])
+            clock.charge(leased[-1], 50)
+        served["cheap"] += leased.count("cheap")
+        served["dear"] += 1
+        for _ in range(leased.count("dear") - 1):
+            clock.refund("dear", 50)
+    return clock
+
+
+def test_a_model_loses_no_share_for_tasks_that_are_returned_together():
+    served = {"cheap": 0, "dear": 0}
+    clock_after_returns(served, 200)
+    assert served["cheap"] == pytest.approx(served["dear"], abs=12)
+
+
+def test_returned_tasks_add_no_more_credit_than_their_own_rows():
+    clock = clock_after_returns({"cheap": 0, "dear": 0}, 200)
+    for _ in range(1_000):  # nothing can serve the other one
+        clock.charge("cheap", 50)
+    assert clock.order() == ["dear", "cheap"]
+    assert clock.lag("dear") <= (12 + CREDIT_GRAINS) * 50
+
+
+@pytest.mark.parametrize("is_idle", [True, False], ids=["idle", "stalled"])
+def test_returned_tasks_add_no_credit_after_a_pause(is_idle):
+    clock = FairClock()
+    for key in ("paused", "busy"):
+        clock.activate(key)
+    clock.charge("paused", 10_000)
+    clock.charge("busy", 10_000)
+    clock.refund("paused", 10_000)
+    if is_idle:
+        clock.deactivate("paused")
+        clock.activate("paused")
+        clock.charge("paused", 10)
+    else:
+        clock.level({"paused"})
+    for _ in range(100):
+        clock.charge("busy", 10)
+    assert clock.order() == ["paused", "busy"]
+    assert clock.lag("paused") == CREDIT_GRAINS * 10
