@@ -35,6 +35,7 @@ from idunno.features.dashboard import cli as dashboard
 from idunno.features.doctor import cli as doctor
 from idunno.features.domain import cli as domain
 from idunno.features.drift import cli as drift
+from idunno.features.exec import cli as exec_
 from idunno.features.locations import cli as locations
 from idunno.features.network import cli as network
 from idunno.features.notify import cli as notify
@@ -86,6 +87,7 @@ for _module in (
     jobs,
     locations,
     config,
+    exec_,
     volumes,
     secrets,
     schedules,

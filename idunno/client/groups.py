@@ -20,6 +20,7 @@ from idunno.features.config.client.methods import Configs
 from idunno.features.dashboard.client import Dashboard
 from idunno.features.doctor.client import Doctor
 from idunno.features.domain.client.methods import Domains
+from idunno.features.exec.client.methods import Exec
 from idunno.features.locations.client import Locations
 from idunno.features.model_logs.client import ModelLogs
 from idunno.features.network.client import Network
@@ -56,6 +57,7 @@ class Client(
     Domains,
     Notifications,
     Audit,
+    Exec,
     ModelLogs,
     Operations,
     Backups,

@@ -90,6 +90,7 @@ from idunno.features.accuracy.api import (
     Tracking as Tracking,
 )
 from idunno.features.audit.api import AuditEntry as AuditEntry
+from idunno.features.exec.api import ExecResult as ExecResult
 from idunno.features.dashboard.api import DashboardLink as DashboardLink
 from idunno.features.doctor.api import Finding as Finding
 from idunno.features.drift.api import (

@@ -368,6 +368,9 @@ class Cluster(_Mirror[api.Cluster]):
     accept_schedule = _waits(api.Cluster.accept_schedule)
     remove_schedule = _waits(api.Cluster.remove_schedule)
 
+    # commands in containers
+    exec = _waits(api.Cluster.exec)
+
     # owners and the audit log
     owners = _waits(api.Cluster.owners)
     transfer = _waits(api.Cluster.transfer)

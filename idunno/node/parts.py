@@ -34,6 +34,8 @@ from idunno.features.datasets.service import DatasetService
 from idunno.features.discarded.service.databases import Databases
 from idunno.features.discarded.service.handlers import DiscardedService
 from idunno.features.durable.service import DurableRequests
+from idunno.features.exec.service.entry import ExecEntry
+from idunno.features.exec.service.worker import ExecWorker
 from idunno.features.execution.service import serve_parts
 from idunno.features.gpus.service.uses import DeviceUses
 from idunno.features.life_cycle.service import serve_process_ends
@@ -360,6 +362,8 @@ class Parts:
         RefusalService(self.context, self.agent.loader)
         ExampleService(self.context, self.agent.host)
         DeviceUses(self.context, self.agent.host)
+        ExecEntry(self.context)
+        ExecWorker(self.context, self.agent.host, self.agent.background, config.containers)
         self.proofs = Proofs(me, self.coordinator, self.agent, replays.records_of)
         self.healer = Healer(self.coordinator, self.agent)
         self.volume_moves: VolumeMoves = VolumeMoves(

@@ -43,6 +43,11 @@ def caches_of(machine: MachineState, version: ModelRecord) -> Caches | None:
     return Caches(paths, settings.config.cache_limit)
 
 
+def cache_writer(model: str, folder: str) -> str:
+    """Whose code writes to a folder of `caches_of`: "admins", or "user-NAME"."""
+    return folder.removeprefix(f"{model}.").partition(".")[2]
+
+
 class CacheSweeper:
     """The task that removes unused cache directories. Call `on_change` when a model has changed."""
 

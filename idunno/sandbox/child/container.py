@@ -50,6 +50,7 @@ class ContainerPlan(NamedTuple):
     own: str  # the runner's folder
     ports: Sequence[int]  # the granted ones
     usage: int  # the descriptor of its UsageFile
+    commands: int  # the descriptor of the channel in exec_messages.py
     nice: int
     volume: Sequence[Any] = ()  # its VolumeMount
     memory_bytes: int = 0  # its limit, which is also the size of its /dev/shm
@@ -168,6 +169,7 @@ def joining(plan: ContainerPlan) -> Iterator[None]:
     global _current
     ours, theirs = socket.socketpair()
     handed_over = {channel for _, _, channel in plan.links}.union(CardPlan(*plan.cards).held if plan.cards else ())
+    handed_over.add(plan.commands)
     with theirs:
         command = helper_command("supervisor", json.dumps(plan))
         inherited = [plan.usage, VolumeMount(*plan.volume).lock] if plan.volume else [plan.usage]

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from idunno.base.memory_files import memory_file
 from idunno.sandbox.volumes.changes import CHANGES_MAX, Change
 
-_SUMS: Final = struct.Struct("dqqqqq")
+_SUMS: Final = struct.Struct("dqqqqqq")
 _CHANGE: Final = struct.Struct("q200s?201s")
 _NUMBER: Final = struct.Struct("q")
 _ASKED_AT: Final = _SUMS.size + CHANGES_MAX * _CHANGE.size
@@ -26,6 +26,7 @@ class Usage(NamedTuple):
     stored_bytes: int = 0
     cached_bytes: int = 0  # in its cache directories
     cache_excess_bytes: int = 0  # what it has added since they are full
+    command_bytes: int = 0  # the part of its memory that commands of `idunno exec` have
 
 
 class UsageFile:

@@ -112,9 +112,19 @@ class Enclosure:
         command = self._command(arguments)
         return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, env=self._variables)
 
+    def begin_runtime(self, *arguments: str, streams: Sequence[int]) -> subprocess.Popen[bytes]:
+        """Start Podman's OCI runtime with these standard streams, in a process group of its own."""
+        command = self._entered(configuration.runtime(), *arguments)
+        stdin, stdout, stderr = streams
+        return subprocess.Popen(
+            command, stdin=stdin, stdout=stdout, stderr=stderr, env=self._variables, process_group=0
+        )
+
     def _command(self, arguments: Sequence[str]) -> list[str]:
-        entered = [f"--{kind}={self.namespace(kind)}" for kind in _NAMESPACES]
-        return ["nsenter", *entered, "podman", "--log-level=error", *arguments]
+        return self._entered("podman", "--log-level=error", *arguments)
+
+    def _entered(self, *command: str) -> list[str]:
+        return ["nsenter", *(f"--{kind}={self.namespace(kind)}" for kind in _NAMESPACES), *command]
 
 
 def _prepare(users: Users, mounts: Sequence[Mount], storage: configuration.Storage) -> None:

@@ -16,8 +16,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from idunno.sandbox.child.pidfds import pidfd_send_signal
 from idunno.sandbox.containers.exit_hold import ExitHold
-from idunno.sandbox.containers.pidfds import pidfd_send_signal
 
 ENDED: Final = (FileNotFoundError, ProcessLookupError)
 """The errors from the folder of a process that has just ended."""
@@ -62,15 +62,15 @@ def terminate(folder: Path, number: int, on_kill: Callable[[], None]) -> None:
 
     def kill() -> None:
         on_kill()
-        _send(folder, signal.SIGKILL)
+        send_signal(folder, signal.SIGKILL)
 
     with suppress(*ENDED):
-        parents = _parents(folder.parent)
-        first = _read_tree(folder, parents, number, _read(folder / "fdinfo/0"))
+        parents = parents_in(folder.parent)
+        first = _read_tree(folder, parents, number, read_file(folder / "fdinfo/0"))
         if first.children and (first.is_wrapper or not first.handled):
             _stop_in_order(first, set(parents), _hold_at_exit(folder), kill)
         elif first.handled:
-            _send(folder, first.handled)
+            send_signal(folder, first.handled)
         else:
             kill()
 
@@ -79,7 +79,7 @@ def _stop_in_order(first: Process, before: set[Path], is_at_exit: Callable[[], b
     """`before`: all processes of the enclosure, when the stop began."""
     passed_on_s, signaled = time.monotonic() + PASSED_ON_S, set[Path]()
     while True:
-        living = _parents(first.folder.parent).keys() - ({first.folder} if is_at_exit() else set())
+        living = parents_in(first.folder.parent).keys() - ({first.folder} if is_at_exit() else set())
         due = _receivers([first], living)
         if not any(one.handled for one in due):
             if first.folder not in living:
@@ -90,7 +90,7 @@ def _stop_in_order(first: Process, before: set[Path], is_at_exit: Callable[[], b
         may_have_it = bool(signaled) and time.monotonic() < passed_on_s
         for one in due:
             if one.folder not in signaled and not (one.handled and may_have_it):
-                _send(one.folder, one.handled or signal.SIGTERM)
+                send_signal(one.folder, one.handled or signal.SIGTERM)
                 signaled.add(one.folder)
         time.sleep(POLL_S)
 
@@ -114,7 +114,7 @@ def _has_restarted(first: Process, new: set[Path]) -> bool:
     """Whether a shell's loop runs a server again, or only programs that ran before. A last step
     may take its time, also beside another `tee`."""
     handled = {one.command: one.handled for one in first.tree()}
-    commands = (_read(folder / "cmdline") for folder in new)
+    commands = (read_file(folder / "cmdline") for folder in new)
     programs = {command for command in commands if command and not _is_shell(command)}
     return any(map(handled.get, programs)) or (bool(programs) and programs <= handled.keys())
 
@@ -127,7 +127,7 @@ def _hold_at_exit(first: Path) -> Callable[[], bool]:
         return lambda: False
 
 
-def _parents(processes: Path) -> dict[Path, Path]:
+def parents_in(processes: Path) -> dict[Path, Path]:
     """The parent of each living process."""
     parents = {}
     for name in filter(str.isdigit, os.listdir(processes)):
@@ -139,13 +139,13 @@ def _parents(processes: Path) -> dict[Path, Path]:
 
 def _stat(process: Path) -> list[str]:
     """Its state, parent and process group."""
-    return _read(process / "stat").rpartition(b")")[2].decode().split()[:3] or ["X", "", ""]
+    return read_file(process / "stat").rpartition(b")")[2].decode().split()[:3] or ["X", "", ""]
 
 
 def _read_tree(folder: Path, parents: Mapping[Path, Path], number: int, stdin: bytes) -> Process:
     """`stdin`: the container's."""
     children = [_read_tree(child, parents, number, stdin) for child, parent in parents.items() if parent == folder]
-    command = _read(folder / "cmdline")
+    command = read_file(folder / "cmdline")
     is_shell = bool(_is_shell(command))
     starts_shell = bool(_is_launcher(command)) and any(child.is_wrapper for child in children)
     handled = 0 if starts_shell else _handled(folder, number, is_shell=is_shell)
@@ -160,14 +160,14 @@ def _foreground(shell: Path, children: Sequence[Process], stdin: bytes) -> list[
     return [
         one
         for one in children
-        if _read(one.folder / "fdinfo/0") == stdin
+        if read_file(one.folder / "fdinfo/0") == stdin
         and _stat(one.folder)[2] == _stat(shell)[2]
         and _opened(one.folder, 1) not in background_inputs - {os.devnull}
     ]
 
 
 def _handled(process: Path, number: int, *, is_shell: bool) -> int:
-    if number == signal.SIGKILL or b"sigtimedwait" in _read(process / "wchan"):  # no mask has what tini waits for
+    if number == signal.SIGKILL or b"sigtimedwait" in read_file(process / "wchan"):  # no mask has what tini waits for
         return number
     names = b"SigCgt" if is_shell else b"SigCgt|SigBlk"  # a shell blocks signals while it forks
     return next((one for one in (number, signal.SIGTERM) if _masks(process, names, one)), 0)
@@ -175,7 +175,7 @@ def _handled(process: Path, number: int, *, is_shell: bool) -> int:
 
 def _masks(process: Path, names: bytes, number: int) -> bool:
     """Whether one of these masks has the signal."""
-    masks = re.findall(rb"\n(?:%b):\s(\w+)" % names, _read(process / "status"))
+    masks = re.findall(rb"\n(?:%b):\s(\w+)" % names, read_file(process / "status"))
     return any(int(mask, 16) >> (number - 1) & 1 for mask in masks)
 
 
@@ -185,14 +185,14 @@ def _opened(process: Path, descriptor: int) -> str:
     return os.devnull
 
 
-def _read(file: Path) -> bytes:
+def read_file(file: Path) -> bytes:
     """Empty if its process has ended."""
     with suppress(*ENDED, PermissionError):  # the last one during an exec or exit
         return file.read_bytes()
     return b""
 
 
-def _send(process: Path, number: int) -> None:
+def send_signal(process: Path, number: int) -> None:
     with suppress(*ENDED):
         descriptor = os.open(process, os.O_RDONLY)
         try:

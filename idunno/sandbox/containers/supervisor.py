@@ -28,6 +28,7 @@ from idunno.sandbox.child.container import CARDS, ContainerPlan, Start, Started,
 from idunno.sandbox.child.container_usage import UsageFile
 from idunno.sandbox.containers import creation, stopping
 from idunno.sandbox.containers.enclosure import Enclosure
+from idunno.sandbox.containers.execution import CommandServer
 from idunno.sandbox.containers.links import Links
 from idunno.sandbox.containers.network import DNS_PORT, Network, link_address
 from idunno.sandbox.containers.refusals import Refusals
@@ -91,11 +92,13 @@ class Supervisor:
             send(self._link, Started(str(error)))
             return
         first, usage = creation.first_process(self._enclosure), UsageFile(self._plan.usage)
-        self._meter = Meter(first, self._plan.scratch, usage, self._image.working_directory, self._links, self._caches)
+        commands, working = CommandServer(self._enclosure, first), self._image.working_directory
+        self._meter = Meter(first, self._plan.scratch, usage, working, self._links, self._caches, commands.processes)
         saver = replaced_links.LinkSaver(list(self._links.values()))
         _begin(self._meter.watch_processes, saver.check)
         _begin(self._meter.watch_files)
         _begin(saver.save_when_due)
+        _begin(commands.serve, socket.socket(fileno=self._plan.commands), self._meter.measure_now)
         relayed = [os.fstat(one.fileno()).st_ino for one in inside]
         send(self._link, Started("", relayed, owners_variable(self._variable_names(start))))
         output.join()

@@ -20,8 +20,8 @@ from typing import Final
 
 from idunno.base.errors import Corrupt
 from idunno.ipc.parent import die_with
+from idunno.sandbox.child.pidfds import pidfd_open, pidfd_send_signal
 from idunno.sandbox.containers.commands import remove_folder
-from idunno.sandbox.containers.pidfds import pidfd_open, pidfd_send_signal
 from idunno.sandbox.containers.users import new_users
 from idunno.sandbox.volumes import discarded, incoming, owners, packing, parts, places, trees
 from idunno.sandbox.volumes.changes import Change

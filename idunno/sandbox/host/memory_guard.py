@@ -6,7 +6,7 @@
 # Rule 1: the system's own count decides when, so pages that processes share count once, and a check
 #         costs the same for any number of processes.
 # Rule 2: the process that has grown most in the last seconds is ended. If none has, the largest is,
-#         unless the memory has gone to other programs.
+#         unless the memory has gone to other programs. Commands in its container end first.
 # Rule 3: the less memory is left, the sooner it is checked again.
 from __future__ import annotations
 
@@ -41,6 +41,8 @@ class Guarded(Protocol):
     def memory_bytes(self) -> int:
         """0 once it is exiting."""
         ...
+
+    async def kill_commands_for(self, limit: str) -> bool: ...
 
     def kill_for(self, kill_reason: str) -> None: ...
 
@@ -111,6 +113,8 @@ class MemoryGuard:
             f"process took {megabytes(sizes[victim])}, {megabytes(grown)} of it in the last seconds: "
             "give the node more memory, or lower model_memory in node.toml"
         )
+        if await victim.kill_commands_for(reason):
+            return True
         victim.kill_for(reason)
         with suppress(TimeoutError):
             async with asyncio.timeout(EXIT_S):

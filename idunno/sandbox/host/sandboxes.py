@@ -79,8 +79,11 @@ class ContainerFiles:
     """What the node holds for the container of one process."""
 
     def __init__(self, podman: Podman, caches: Caches | None, limits: Limits) -> None:
+        from idunno.sandbox.host.commands import ContainerCommands  # it would slow the node's start
+
         self._podman, self.folder = podman, podman.new_scratch()
         self.usage = UsageFile()
+        self.commands = ContainerCommands(self.usage, limits.disk_bytes)
         reserve_bytes = limits.store_floor_bytes + CACHE_MARGIN
         self.caches = None if caches is None else CachePlan(*caches, podman.caches, reserve_bytes)
         self._hold: CardHold | None = None
@@ -89,7 +92,7 @@ class ContainerFiles:
     @property
     def descriptors(self) -> list[int]:
         """Those that its process inherits."""
-        return [self.usage.descriptor, *(self._cards.held if self._cards else ())]
+        return [self.usage.descriptor, self.commands.supervisors.fileno(), *(self._cards.held if self._cards else ())]
 
     async def take_cards(self, directory: str, cards: Cards) -> None:
         """`directory`: the node's. Raises OSError."""
@@ -117,6 +120,7 @@ class ContainerFiles:
             plan.write,
             ports,
             self.usage.descriptor,
+            self.commands.supervisors.fileno(),
             MODEL_NICE,
             volume or (),
             memory_bytes,
@@ -127,6 +131,7 @@ class ContainerFiles:
         return plan._replace(container=container, network=True, ports=(), volume="")
 
     async def remove(self) -> None:
+        await self.commands.close()
         self.usage.close()
         if self._hold is not None:
             await self._hold.close()
@@ -155,6 +160,9 @@ class Sandbox:
     ) -> None:
         self.transport, self.pipes, self.container = transport, pipes, container
         self.volume = volume
+        self.commands = None if container is None else container.commands
+        if self.commands is not None:
+            self.commands.supervisors.close()  # the process has inherited it
         self._lock = None if volume is None else os.dup(volume.lock)  # the process may close its own
         self.path = path
         """The folders with its packages."""
@@ -182,6 +190,10 @@ class Sandbox:
         if self.kill_reason or self.pipes.exited.is_set():
             return 0
         return memory_of(self.transport.get_pid()) + self.container_usage().memory_bytes
+
+    @property
+    def has_commands(self) -> bool:
+        return self.commands is not None and self.commands.are_running
 
     def container_usage(self) -> Usage:
         return Usage() if self.container is None else self.container.usage.read()
@@ -217,21 +229,31 @@ class Sandbox:
 
     async def _enforce(self, limits: Limits) -> None:
         try:
-            pid, volume = self.transport.get_pid(), self.volume.files if self.volume else ""
-            why = await exceeded_limit(
-                pid,
-                self.own,
-                limits,
-                lambda: self.copied_bytes,
-                lambda: self.memory_limit,
-                self.container_usage,
-                volume,
-                self.container.caches if self.container else None,
-            )
+            while True:
+                began_s = asyncio.get_running_loop().time()
+                why = await self._exceeded_limit(limits)
+                if not (why and self.commands and await self.commands.give_way(why, began_s)):
+                    break
             self.kill_for(why)
         except Exception:
             log.exception("limits of a process not watched")
             self.kill_for("its limits could not be watched")
+
+    async def _exceeded_limit(self, limits: Limits) -> str:
+        return await exceeded_limit(
+            self.transport.get_pid(),
+            self.own,
+            limits,
+            lambda: self.copied_bytes,
+            lambda: self.memory_limit,
+            Usage if self.commands is None else self.commands.charged_usage,
+            self.volume.files if self.volume else "",
+            self.container.caches if self.container else None,
+        )
+
+    async def kill_commands_for(self, limit: str) -> bool:
+        """Make room by ending the commands in its container. Returns whether that has ended any."""
+        return self.commands is not None and await self.commands.give_way(limit)
 
     def kill_if_too_large(self) -> None:
         """Check `memory_limit` now."""

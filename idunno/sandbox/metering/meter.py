@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import threading
 import time
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
@@ -41,11 +41,19 @@ class Share(NamedTuple):
 class Meter:
     """The writer of a container's UsageFile. `first`: its process 1 in the enclosure's /proc.
     `scratch`: the folder with its own layer. `working`: its working directory. `kept`: the files
-    of its volume."""
+    of its volume. `commands` lists the processes of `idunno exec`."""
 
     def __init__(
-        self, first: Path, scratch: str, file: UsageFile, working: str, kept: Container[str], caches: OpenCaches | None
+        self,
+        first: Path,
+        scratch: str,
+        file: UsageFile,
+        working: str,
+        kept: Container[str],
+        caches: OpenCaches | None,
+        commands: Callable[[], list[Path]] = list,
     ) -> None:
+        self._commands = commands
         self._working, self._kept, self._caches = os.path.normpath(working), kept, caches
         self._first, self._processes, self._scratch, self._file = first, first.parent, Path(scratch), file
         self._segments = _open_segments(first)
@@ -57,23 +65,18 @@ class Meter:
         self._shared_bytes = self._mapped_bytes = self._resident_then = 0
         self._shared_due_s = 0.0
         self._of_processes = (0.0, 0, 0)  # their CPU time, memory and threads, as in Usage
-        self._reporting = threading.Lock()
+        self._last_memory = self._command_bytes = 0
+        self._reporting, self._on_memory, self._on_files = threading.Lock(), threading.Lock(), threading.Lock()
 
     def watch_processes(self, on_reading: Callable[[], None]) -> None:
         """Never returns. `on_reading` is a quick check that thus needs no timer of its own."""
-        work, memory_pace, memory = Work(), MemoryPace(), 0
+        work, memory_pace = Work(), MemoryPace()
         while True:
-            counters, now_s = self._reader.counters(), time.monotonic()
-            work.add(counters.ticks)
-            before = memory
-            is_measured = memory_pace.begin_if_due(counters, work, now_s) or not memory
-            if is_measured:
-                memory = self._memory_bytes()
-            lasting = min(before, memory)  # a child of vfork briefly shows all of its parent's
-            of_processes = work.ticks / TICKS_PER_S, lasting, counters.threads
-            if is_measured or of_processes != self._of_processes:
-                self._of_processes = of_processes
-                self._report()
+            with self._on_memory:
+                counters, now_s = self._reader.counters(), time.monotonic()
+                work.add(counters.ticks)
+                is_due = memory_pace.begin_if_due(counters, work, now_s) or not self._last_memory
+                self._report_processes(work.ticks / TICKS_PER_S, counters.threads, is_memory_due=is_due)
             asked_before, self._asked = self._asked, self._file.asked()
             if self._files_pace.begin_if_due(work, now_s) or self._asked != asked_before:
                 self._files_due.release()
@@ -85,16 +88,37 @@ class Meter:
         while True:
             self._files_due.acquire()
             before_s, asked = time.thread_time(), self._asked
-            self._measure_files()
+            self._report_files()
             self._file.write_answered(asked)
-            if self._caches is not None:
-                self._caches.measure(self._reader.written_bytes())
-            self._report()
             self._files_pace.end(time.thread_time() - before_s, time.monotonic())
+
+    def measure_now(self) -> None:
+        """Report everything as it is after this call. Any thread may make it."""
+        with self._on_memory:
+            self._shared_due_s = 0.0
+            self._report_processes(self._of_processes[0], self._reader.counters().threads, is_memory_due=True)
+        self._report_files()
 
     def has_open(self, paths: Container[str]) -> bool:
         """Whether any process has one of these files open now."""
         return any(name in paths for files in self._of_each(_open_files) for name in files.values())
+
+    def _report_processes(self, cpu_s: float, threads: int, *, is_memory_due: bool) -> None:
+        before = self._last_memory
+        if is_memory_due:
+            self._last_memory = self._memory_bytes()
+            self._command_bytes = sum(_measured(map(str, self._commands()), _resident_bytes))
+        lasting = min(before, self._last_memory)  # a child of vfork briefly shows all of its parent's
+        if is_memory_due or (cpu_s, lasting, threads) != self._of_processes:
+            self._of_processes = cpu_s, lasting, threads
+            self._report()
+
+    def _report_files(self) -> None:
+        with self._on_files:
+            self._measure_files()
+            if self._caches is not None:
+                self._caches.measure(self._reader.written_bytes())
+            self._report()
 
     def _report(self) -> None:
         """Each thread reports what it has found at once."""
@@ -102,7 +126,8 @@ class Meter:
             cpu_s, memory_bytes, threads = self._of_processes
             unmapped = max(0, self._memory_file_bytes - self._mapped_bytes)
             cached = (self._caches.size_bytes, self._caches.excess_bytes) if self._caches else (0, 0)
-            self._file.write(Usage(cpu_s, memory_bytes + unmapped, threads, self._stored_bytes, *cached))
+            of_commands = min(self._command_bytes, memory_bytes)
+            self._file.write(Usage(cpu_s, memory_bytes + unmapped, threads, self._stored_bytes, *cached, of_commands))
 
     def _memory_bytes(self) -> int:
         """Pages that forked workers share count once."""
@@ -168,12 +193,18 @@ class Meter:
                         yield f"{folder.removeprefix(layer)}/{name}", os.lstat(name, dir_fd=descriptor)
 
     def _of_each(self, measure: Callable[[str], T]) -> list[T]:
-        results = []
-        for name in os.listdir(self._processes):
-            if name.isdigit():
-                with suppress(*GONE):
-                    results.append(measure(f"{self._processes}/{name}"))
-        return results
+        return _measured(
+            (f"{self._processes}/{name}" for name in os.listdir(self._processes) if name.isdigit()), measure
+        )
+
+
+def _measured(processes: Iterable[str], measure: Callable[[str], T]) -> list[T]:
+    """Without those that have ended."""
+    results = []
+    for process in processes:
+        with suppress(*GONE):
+            results.append(measure(process))
+    return results
 
 
 def _open_segments(process: Path) -> BinaryIO | None:

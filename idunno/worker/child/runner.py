@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractContextManager, asynccontextmanager
+from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -62,6 +63,9 @@ from idunno.worker.hosting.runner import CpuTimes, NextTurn, ProcessRole
 from idunno.worker.hosting.shared_files import SharedFiles
 from idunno.worker.stopping.stated_times import load_timeout_s
 
+if TYPE_CHECKING:
+    from idunno.sandbox.host.commands import ContainerCommands
+
 
 class ChildRunner:
     """The Runner over a real child process."""
@@ -95,7 +99,12 @@ class ChildRunner:
 
     @property
     def memory_bytes(self) -> int:
-        return allocated_bytes(self.pid) + self._sandbox.container_usage().memory_bytes
+        usage = self._sandbox.container_usage()
+        return allocated_bytes(self.pid) + usage.memory_bytes - usage.command_bytes
+
+    @property
+    def commands(self) -> ContainerCommands | None:
+        return self._sandbox.commands
 
     @property
     def cores_used(self) -> float:
@@ -103,11 +112,11 @@ class ChildRunner:
 
     @property
     def last_request_s(self) -> float:
-        return self._process.online.last_s
+        return max(self._process.online.last_s, self.commands.last_s if self.commands else 0.0)
 
     @property
     def has_long_work(self) -> bool:
-        return self._process.online.has_long_work
+        return self._process.online.has_long_work or self._sandbox.has_commands
 
     @property
     def cpu_s(self) -> float:
@@ -139,9 +148,10 @@ class ChildRunner:
 
     @asynccontextmanager
     async def between_requests(self) -> AsyncIterator[bool]:
-        with self.excused():
-            async with self._process.online.holds.hold() as is_at_rest:
-                yield is_at_rest and not self._process.is_signalled
+        async with self.commands.none_starting() if self.commands else nullcontext():
+            with self.excused():
+                async with self._process.online.holds.hold() as is_at_rest:
+                    yield is_at_rest and not (self._process.is_signalled or self._sandbox.has_commands)
 
     @property
     def is_stopping(self) -> bool:
@@ -158,7 +168,7 @@ class ChildRunner:
         await self._process.close_when_done()
 
     async def withdraw_if_idle(self, since_s: float) -> bool:
-        return await self._process.online.withdraw_if_idle(since_s)
+        return self.last_request_s <= since_s and await self._process.online.withdraw_if_idle(since_s)
 
     def _report_exit(self, had_requests: bool) -> None:
         self.on_exit(had_requests)
@@ -224,6 +234,8 @@ class ChildRunner:
         sandbox.memory_limit = role.settings.memory_bytes
         if request.secret_values:
             process.stderr.mask = await asyncio.to_thread(Mask, request.secret_values)
+        if sandbox.commands is not None:
+            sandbox.commands.mask = process.stderr.mask
         own = OwnFolder(role.model, role.version, sandbox.own, process.stderr.mask, sandbox.container, request.folder)
         if self.alive and runs_code:
             self._channels.folders.add(own, sandbox, self._channels.log_of(role.model, role.version, self.pid))

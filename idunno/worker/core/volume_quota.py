@@ -28,6 +28,11 @@ class VolumeQuota:
         if is_other_version:
             self._strikes = 0
 
+    def excuse_growth(self) -> None:
+        """A command has caused the last excess. The process gets the margin of one that starts."""
+        self._smallest = self._smallest_on_low_disk = None
+        self._strikes = max(0, self._strikes - 1)
+
     def on_measured(self, size: int | None, limit: int) -> str:
         """Returns why the process must end, or "". None: the size is not known."""
         if size is None:

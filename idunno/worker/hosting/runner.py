@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass
-from typing import NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from idunno.base.errors import ModelFailed
 from idunno.ipc.activity import Symptom
@@ -36,6 +36,9 @@ from idunno.ipc.control import (
 )
 from idunno.models.signature import Signature
 from idunno.worker.core.process_spec import NO_SETTINGS, PLAIN_PROCESS, Fetched, ProcessSettings, ProcessSpec
+
+if TYPE_CHECKING:
+    from idunno.sandbox.host.commands import ContainerCommands
 
 
 class ModelDied(ModelFailed):
@@ -94,7 +97,13 @@ class Runner(Protocol):
 
     @property
     def memory_bytes(self) -> int:
-        """What the process has allocated. 0: unknown."""
+        """What the process has allocated, without its commands: no model is evicted for those.
+        0: unknown."""
+        ...
+
+    @property
+    def commands(self) -> ContainerCommands | None:
+        """Those of `idunno exec`; None: it has no container."""
         ...
 
     @property
@@ -110,7 +119,7 @@ class Runner(Protocol):
 
     @property
     def has_long_work(self) -> bool:
-        """As in Activity."""
+        """As in Activity, or a command."""
         ...
 
     @property

@@ -115,6 +115,8 @@ class ProcessStop:
             await self._finish(work)
         if not self._is_patient():
             await self._drain(work)
+        if self._sandbox.commands is not None:
+            await self._sandbox.commands.stop("its container was stopped")
         if not self._sandbox.pipes.exited.is_set():
             await self._signal_and_wait()
 
@@ -129,7 +131,7 @@ class ProcessStop:
 
         self.phase = "finishing"
         await self._wait(while_patient, work.withdraw(is_patient=True), self.is_ordered.wait())
-        await self._wait(lambda: while_patient(work.has_work), self.is_ordered.wait())
+        await self._wait(lambda: while_patient(work.has_work or self._sandbox.has_commands), self.is_ordered.wait())
 
     async def _drain(self, work: OpenWork) -> None:
         self.phase, stops = "draining", self._stops

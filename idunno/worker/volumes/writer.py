@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import logging
+from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from typing import Final
@@ -179,13 +180,18 @@ class Writer:
                 await asyncio.sleep(FIRST_SIZE_S)
 
     async def _enforce_size(self, helper: Helper, runner: Runner, measured: asyncio.Event) -> None:
-        reason = ""
+        # A measurement may miss what is written during it, so the next one shows that.
+        reason, received_s = "", deque([asyncio.get_running_loop().time()], maxlen=2)
         while not reason:
             size, free = await helper.receive()
             self.quota.is_disk_low = free < DISK_RESERVE
             reason = self.quota.on_measured(size, self._holding.limit)
             measured.set()
             self._on_size()
+            if reason and runner.commands and await runner.commands.give_way(reason, received_s[0]):
+                self.quota.excuse_growth()
+                reason = ""
+            received_s.append(asyncio.get_running_loop().time())
         runner.kill_for(reason)
 
     async def _pass_on_lease(self, helper: Helper) -> None:

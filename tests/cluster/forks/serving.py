@@ -21,7 +21,7 @@ import sys
 import time
 from typing import NamedTuple
 
-from idunno.sandbox.containers.pidfds import pidfd_open
+from idunno.sandbox.child.pidfds import pidfd_open
 
 PRELOADED = {
     "node": ("argparse", "uvloop", "idunno.node.run", "idunno.node.process", "tests.cluster.forks.children"),

@@ -15,6 +15,9 @@ class Process:
     def __init__(self, size_mb):
         self.memory_bytes, self.kill_reason = size_mb * MB, ""
 
+    async def kill_commands_for(self, limit):
+        return False
+
     def kill_for(self, kill_reason):
         self.memory_bytes, self.kill_reason = 0, kill_reason
 

@@ -13,7 +13,7 @@ import pytest
 from idunno.base.installing.certificates import trusted_ca_file
 from idunno.client.fetching.variables import user_certificates
 from idunno.sandbox.child.container_usage import Usage, UsageFile
-from idunno.sandbox.containers.pidfds import pidfd_open
+from idunno.sandbox.child.pidfds import pidfd_open
 from idunno.sandbox.containers.stopping import terminate
 
 PEM = "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n"

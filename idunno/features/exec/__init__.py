@@ -1,0 +1,1 @@
+"""`idunno exec`: a command in an app's container (decision 116)."""

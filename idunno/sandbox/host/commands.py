@@ -1,0 +1,250 @@
+"""The node's side of the commands in one container (decision 116)."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import math
+import os
+import signal
+import socket
+import termios
+import time
+import tty
+from collections.abc import AsyncIterator, Callable
+from contextlib import ExitStack, asynccontextmanager, suppress
+from typing import Final
+
+from idunno.base.errors import Exhausted, NotReady, TooLarge
+from idunno.base.os_errors import reason
+from idunno.base.tasks import Tasks, is_set_within
+from idunno.ipc.masking import Mask
+from idunno.sandbox.child.container_usage import Usage, UsageFile
+from idunno.sandbox.child.exec_messages import PACKET_BYTES_MAX, RESIZED, STARTED, Exit, Run
+from idunno.sandbox.volumes.changes import Change
+
+COMMANDS_MAX: Final = 32
+TERMINATE_S: Final = 2.0
+"""The time between SIGTERM and the kill. Requests may be waiting for the container's successor."""
+KILLED_S: Final = 15.0
+"""The timeout for the supervisor's report of a kill, which measures the container's files."""
+HEADROOM_PERCENT: Final = 10
+"""The share of its disk limit that an app may still write, whatever commands have left."""
+
+
+class Pipe:
+    """The node's end of a command's pipe or terminal. Close it only when nothing waits for it."""
+
+    def __init__(self, descriptor: int) -> None:
+        os.set_blocking(descriptor, False)
+        self.file = os.fdopen(descriptor, "rb", buffering=0)
+
+    async def read(self, size: int) -> bytes:
+        """Empty at its end."""
+        while (data := self.file.read(size)) is None:
+            await _readable(self.file.fileno())
+        return data
+
+    async def write(self, data: bytes) -> int:
+        """Returns how much it has taken. Raises OSError if the command no longer reads."""
+        loop = asyncio.get_running_loop()
+        while True:
+            try:
+                return os.write(self.file.fileno(), data)
+            except BlockingIOError:
+                await _ready(self.file.fileno(), loop.add_writer, loop.remove_writer)
+
+
+async def _readable(descriptor: int) -> None:
+    loop = asyncio.get_running_loop()
+    await _ready(descriptor, loop.add_reader, loop.remove_reader)
+
+
+async def _ready(descriptor: int, add: Callable[..., None], remove: Callable[[int], object]) -> None:
+    is_ready = asyncio.Event()
+    add(descriptor, is_ready.set)
+    try:
+        await is_ready.wait()
+    finally:
+        remove(descriptor)
+
+
+class Command:
+    """One command. Its owner reads both outputs, and must `close` it. Raises OSError."""
+
+    def __init__(self, run: Run, channel: socket.socket) -> None:
+        self.has_terminal, self.began_ns = bool(run.terminal), time.time_ns()
+        self.is_started = False
+        self.has_answered = asyncio.Event()  # it has started, or ended
+        self.has_ended = asyncio.Event()
+        self.outcome = Exit(None)
+        self.end_reason = ""  # why the node has ended it
+        packet = json.dumps(run, ensure_ascii=False).encode()
+        if len(packet) > PACKET_BYTES_MAX:
+            raise TooLarge(f"a command has at most {PACKET_BYTES_MAX // 1024} KiB: pass the rest as standard input")
+        with ExitStack() as ours, ExitStack() as theirs:
+            self._control, control = socket.socketpair(type=socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
+            ours.enter_context(self._control)
+            theirs.enter_context(control).setblocking(True)
+            streams: list[int] = []
+
+            def split(own: int, other: int) -> Pipe:
+                theirs.callback(os.close, other)
+                streams.append(other)
+                pipe = Pipe(own)
+                ours.enter_context(pipe.file)
+                return pipe
+
+            self.stdin = split(*os.openpty()) if run.terminal else split(*reversed(_pipe()))
+            self.stdout, self.stderr = split(*_pipe()), split(*_pipe())
+            if run.terminal:
+                tty.setraw(streams[0])  # the terminal in the container echoes and edits
+                termios.tcsetwinsize(streams[0], (run.rows, run.columns))
+            self._control.send(packet)
+            socket.send_fds(channel, [b"\n"], [control.fileno(), *streams])
+            ours.pop_all()
+
+    async def follow(self) -> None:
+        """Read the supervisor's messages, until the command has ended."""
+        try:
+            while packet := await self._receive():
+                if (message := json.loads(packet)) != STARTED:
+                    self.outcome = Exit(*message)
+                    return
+                self.is_started = True
+                self.has_answered.set()
+        finally:
+            self._control.close()
+            self.has_answered.set()
+            self.has_ended.set()
+
+    async def _receive(self) -> bytes:
+        """Empty if the supervisor has ended."""
+        while True:
+            # A reset only says that it has left a signal unread. Its last packets follow.
+            with suppress(BlockingIOError, ConnectionResetError):
+                return self._control.recv(PACKET_BYTES_MAX)
+            await _readable(self._control.fileno())
+
+    def send_signal(self, number: int) -> None:
+        """To all its processes."""
+        if not self.has_ended.is_set():
+            with suppress(ConnectionError, BlockingIOError):  # it is ending, or has hundreds of them pending
+                self._control.send(b"%d" % number)
+
+    def resize(self, rows: int, columns: int) -> None:
+        if self.has_terminal:
+            termios.tcsetwinsize(self.stdin.file, (rows, columns))
+            self.send_signal(RESIZED)
+
+    def kill_for(self, why: str) -> None:
+        if not self.has_ended.is_set():
+            self.end_reason = self.end_reason or why
+            self._control.shutdown(socket.SHUT_WR)
+
+    async def end(self, why: str, *, grace_s: float = 0.0) -> None:
+        """Kill it, after SIGTERM if it gets some time."""
+        if grace_s and not self.has_ended.is_set():
+            self.end_reason = self.end_reason or why
+            self.send_signal(signal.SIGTERM)
+            await is_set_within(self.has_ended, grace_s)
+        self.kill_for(why)
+        await is_set_within(self.has_ended, KILLED_S)
+
+    def close(self) -> None:
+        self.kill_for("its caller has left")
+        for pipe in (self.stdin, self.stdout, self.stderr):
+            pipe.file.close()
+
+
+def _pipe() -> tuple[int, int]:
+    readable, writable = os.pipe()
+    os.fchmod(readable, 0o666)  # programs open /dev/stdin and /dev/stdout, as any user
+    return readable, writable
+
+
+class ContainerCommands:
+    """The commands of one container. `disk_bytes`: its limit."""
+
+    def __init__(self, usage: UsageFile, disk_bytes: int) -> None:
+        self._usage, self._disk_bytes = usage, disk_bytes
+        self._channel, self.supervisors = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        self._channel.setblocking(False)
+        self.mask = Mask()  # of its secrets
+        self._running: set[Command] = set()
+        self._ended_s = 0.0
+        self._excused_bytes = self._excused_cache_bytes = 0
+        self._may_start = asyncio.Lock()
+        self._is_stopping = False
+        self._tasks = Tasks()
+
+    @property
+    def are_running(self) -> bool:
+        return bool(self._running)
+
+    @property
+    def last_s(self) -> float:
+        """When one has last run, by the loop's clock; 0: never."""
+        return asyncio.get_running_loop().time() if self._running else self._ended_s
+
+    def charged_usage(self) -> Usage:
+        """The container's usage, less the files that commands have left above its limits."""
+        usage = self._usage.read()
+        return usage._replace(
+            stored_bytes=max(0, usage.stored_bytes - self._excused_bytes),
+            cache_excess_bytes=usage.cache_excess_bytes - self._excused_cache_bytes,
+        )
+
+    def changes_since(self, command: Command) -> list[Change]:
+        """A few of the files outside the volume that have changed while this command ran."""
+        return [one for one in self._usage.read_changes() if one.time_ns > command.began_ns]
+
+    async def begin(self, run: Run) -> Command:
+        """Raises IdunnoError if it has certainly not started."""
+        async with self._may_start:
+            if self._is_stopping:
+                raise NotReady("its container is stopping: try again")
+            if len(self._running) >= COMMANDS_MAX:
+                raise Exhausted(f"its container runs {COMMANDS_MAX} commands, which is the limit: wait for one to end")
+            try:
+                command = Command(run, self._channel)
+            except OSError as error:
+                raise NotReady(f"its container cannot take a command: {reason(error)}; try again") from error
+        self._running.add(command)
+        self._tasks.begin(self._follow(command), "command in a container")
+        return command
+
+    @asynccontextmanager
+    async def none_starting(self) -> AsyncIterator[None]:
+        """The context in which new commands wait."""
+        async with self._may_start:
+            yield
+
+    async def give_way(self, limit: str, since_s: float = math.inf) -> bool:
+        """Kill them all, because the container is above a limit. Returns whether to measure again
+        before it is killed too: a command is gone now, or has ended after `since_s`."""
+        running = list(self._running)
+        await asyncio.gather(*(one.end(f"its container has reached a limit: {limit}") for one in running))
+        return all(one.has_ended.is_set() for one in running) if running else self._ended_s >= since_s
+
+    async def stop(self, why: str) -> None:
+        """End them before their container."""
+        self._is_stopping = True
+        await asyncio.gather(*(one.end(why, grace_s=TERMINATE_S) for one in self._running))
+
+    async def close(self) -> None:
+        """The container has ended."""
+        self._is_stopping = True
+        self.supervisors.close()
+        self._channel.close()
+        await self._tasks.end()
+
+    async def _follow(self, command: Command) -> None:
+        try:
+            await command.follow()
+        finally:
+            self._running.discard(command)
+            self._ended_s, usage = asyncio.get_running_loop().time(), self._usage.read()
+            excess = usage.stored_bytes - self._disk_bytes * (100 - HEADROOM_PERCENT) // 100
+            self._excused_bytes = min(max(0, excess), self._disk_bytes)
+            self._excused_cache_bytes = usage.cache_excess_bytes
