@@ -9,19 +9,18 @@ standard streams. Each packet on that socket is JSON. The node's shutdown of it 
 
 from __future__ import annotations
 
-import signal
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 DESCRIPTORS: Final = 4
 PACKET_BYTES_MAX: Final = 128 * 1024
-STARTED: Final = "started"
-"""It is not sent if the runtime cannot start the program. Standard error then has the reason."""
-RESIZED: Final = signal.SIGWINCH
+STARTED: Final = b'"started"'
+"""It carries the master of the command's terminal, if there is one. It is not sent if the runtime
+cannot start the program. Standard error then has the reason."""
 
 
 class Run(NamedTuple):
-    """A command. With a `terminal`, which is the value of $TERM, its standard input is one."""
+    """A command. With a `terminal`, which is the value of $TERM, that replaces its streams."""
 
     words: Sequence[str]
     terminal: str = ""

@@ -5,12 +5,13 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
 from idunno.sandbox.cards.plan import CDI_FILE, CardPlan
-from idunno.sandbox.child import namespaces, system_calls
+from idunno.sandbox.child import namespaces, reaper, system_calls
 from idunno.sandbox.child.confine import install_filter
 from idunno.sandbox.containers import configuration
 from idunno.sandbox.containers.users import WAIT, Users, await_pid
@@ -112,19 +113,25 @@ class Enclosure:
         command = self._command(arguments)
         return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, env=self._variables)
 
-    def begin_runtime(self, *arguments: str, streams: Sequence[int]) -> subprocess.Popen[bytes]:
-        """Start Podman's OCI runtime with these standard streams, in a process group of its own."""
-        command = self._entered(configuration.runtime(), *arguments)
+    def begin_detached(self, *arguments: str, pid_file: str, streams: Sequence[int]) -> subprocess.Popen[bytes]:
+        """Start Podman's OCI runtime with these standard streams. The returned process ends with
+        the one that the runtime leaves, and with its status."""
+        runtime = ["nsenter", *self._entered(but="pid"), configuration.runtime(), *arguments]
+        command = [sys.executable, "-I", "-S", reaper.__file__, str(self.path(pid_file)), *runtime]
+        variables = self._variables | {"LD_LIBRARY_PATH": os.environ.get("LD_LIBRARY_PATH", "")}
         stdin, stdout, stderr = streams
-        return subprocess.Popen(
-            command, stdin=stdin, stdout=stdout, stderr=stderr, env=self._variables, process_group=0
-        )
+
+        def begin() -> subprocess.Popen[bytes]:
+            return subprocess.Popen(command, stdin=stdin, stdout=stdout, stderr=stderr, env=variables)
+
+        with open(self.namespace("pid"), "rb") as namespace:
+            return namespaces.within(namespace.fileno(), begin)
 
     def _command(self, arguments: Sequence[str]) -> list[str]:
-        return self._entered("podman", "--log-level=error", *arguments)
+        return ["nsenter", *self._entered(), "podman", "--log-level=error", *arguments]
 
-    def _entered(self, *command: str) -> list[str]:
-        return ["nsenter", *(f"--{kind}={self.namespace(kind)}" for kind in _NAMESPACES), *command]
+    def _entered(self, but: str = "") -> list[str]:
+        return [f"--{kind}={self.namespace(kind)}" for kind in _NAMESPACES if kind != but]
 
 
 def _prepare(users: Users, mounts: Sequence[Mount], storage: configuration.Storage) -> None:

@@ -15,19 +15,20 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
-from functools import cached_property
+from dataclasses import dataclass
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Final
 
 from idunno.sandbox.child.container import KILLED, send
-from idunno.sandbox.child.exec_messages import DESCRIPTORS, PACKET_BYTES_MAX, RESIZED, STARTED, Exit, Run
+from idunno.sandbox.child.exec_messages import DESCRIPTORS, PACKET_BYTES_MAX, STARTED, Exit, Run
 from idunno.sandbox.child.pidfds import pidfd_open
 from idunno.sandbox.containers.creation import NAME
 from idunno.sandbox.containers.enclosure import HOME, Enclosure
 from idunno.sandbox.containers.stopping import parents_in, read_file, send_signal
 
 POLL_S: Final = 0.005
-WATCH_MS: Final = 200
+CONSOLE_S: Final = 5.0
 STRAGGLERS_S: Final = 1.0
 """How long a command's other processes may outlive its first. A `tee` needs that to finish."""
 KILL_S: Final = 10.0
@@ -75,19 +76,35 @@ class CommandServer:
             send(control, Exit(None) if is_killed_with_container else outcome)
 
     def _begin(self, control: socket.socket, streams: Sequence[int], mark: int, at_end: ExitStack) -> _Command:
-        enclosure, description, pid_file = self._enclosure, f"{HOME}/command-{mark}", f"{HOME}/command-{mark}.pid"
-        for file in (description, pid_file):
+        enclosure = self._enclosure
+        description, pid_file, console = (f"{HOME}/command-{mark}.{kind}" for kind in ("json", "pid", "socket"))
+        for file in (description, pid_file, console):
             at_end.callback(_remove, enclosure.path(file))
         try:
             run = Run(*json.loads(control.recv(PACKET_BYTES_MAX)))
             name, own_process = self._container
             enclosure.write(description, json.dumps(described(own_process, run, mark)))
-            options = (f"--process={description}", f"--pid-file={pid_file}", *(["--tty"] if run.terminal else []))
-            runtime = enclosure.begin_runtime("exec", *options, name, streams=streams)
+            options, listener = ["--detach", f"--process={description}", f"--pid-file={pid_file}"], None
+            if run.terminal:
+                options += ["--tty", f"--console-socket={console}"]
+                listener = at_end.enter_context(self._listen(console))
+            reaper = enclosure.begin_detached("exec", *options, name, pid_file=pid_file, streams=streams)
         finally:
             _close(streams)
-        at_end.callback(runtime.wait)  # after the report: a slow reader may delay it
-        return _Command(control, runtime, enclosure.path(pid_file), self._first.parent, mark)
+        at_end.callback(reaper.wait)
+        return _Command(
+            control, reaper, enclosure.path(pid_file), listener, partial(_marked, self._first.parent, {mark})
+        )
+
+    def _listen(self, inside: str) -> socket.socket:
+        """The socket to which the runtime sends the master of a terminal."""
+        path, root_id = self._enclosure.path(inside), self._enclosure.users.root_id
+        listener = socket.socket(socket.AF_UNIX)
+        listener.settimeout(CONSOLE_S)
+        listener.bind(str(path))
+        listener.listen()
+        os.chown(path, root_id, root_id)
+        return listener
 
     @cached_property
     def _container(self) -> tuple[str, dict[str, Any]]:
@@ -107,78 +124,68 @@ def described(own_process: dict[str, Any], run: Run, mark: int) -> dict[str, Any
     return process
 
 
+@dataclass(frozen=True)
 class _Command:
-    """One command, whose runtime has been started. `processes`: the enclosure's /proc."""
+    """One command, whose runtime has been started. `processes` lists its living ones."""
 
-    def __init__(
-        self, control: socket.socket, runtime: subprocess.Popen[bytes], pid_file: Path, processes: Path, mark: int
-    ) -> None:
-        self._control, self._runtime, self._pid_file = control, runtime, pid_file
-        self._processes, self._mark = processes, mark
-        self._left_running = 0
+    control: socket.socket
+    reaper: subprocess.Popen[bytes]
+    pid_file: Path
+    console: socket.socket | None
+    processes: Callable[[], list[Path]]
 
     def follow(self) -> Exit:
         """Returns when none of its processes is left. Raises OSError."""
         try:
-            while self._runtime.poll() is None and not self._pid_file.exists():
+            while self.reaper.poll() is None and not self.pid_file.exists():
                 time.sleep(POLL_S)
-            if not self._pid_file.exists():
-                return Exit(self._runtime.returncode)
-            send(self._control, STARTED)
-            if not self._watch(self._processes / self._pid_file.read_text().strip()):
+            if not self.pid_file.exists():
+                return Exit(self.reaper.returncode)
+            self._report_start()
+            if self.reaper.poll() is None and not self._pass_signals():
                 return Exit(None)
-            self._end_stragglers()
-            status = self._runtime.wait()
-            return Exit(status if status >= 0 else None, self._left_running)
+            status = self.reaper.wait()
+            return Exit(status if status >= 0 else None, self._count_stragglers())
         finally:
             self._kill()
 
-    def _watch(self, first: Path) -> bool:
-        """Pass signals on until the runtime exits. False: the node has ended the command."""
-        if self._runtime.returncode is not None:
-            return True
-        with os.fdopen(pidfd_open(self._runtime.pid), "rb", buffering=0) as runtime:
+    def _report_start(self) -> None:
+        terminal: list[int] = []
+        if self.console is not None:
+            with self.console.accept()[0] as runtime:
+                terminal = socket.recv_fds(runtime, PACKET_BYTES_MAX, 1)[1]
+        try:
+            socket.send_fds(self.control, [STARTED], terminal)
+        finally:
+            _close(terminal)
+
+    def _pass_signals(self) -> bool:
+        """Returns at the exit of its first process. False: the node has ended it before."""
+        with os.fdopen(pidfd_open(self.reaper.pid), "rb", buffering=0) as reaper:
             events = select.poll()
-            events.register(runtime, select.POLLIN)
-            events.register(self._control, select.POLLIN)
-            while runtime.fileno() not in (ready := dict(events.poll(WATCH_MS))):
-                if ready and not self._obey_node():
+            events.register(reaper, select.POLLIN)
+            events.register(self.control, select.POLLIN)
+            while reaper.fileno() not in dict(events.poll()):
+                if not (number := self.control.recv(PACKET_BYTES_MAX)):
                     return False
-                if not first.exists():  # the runtime waits for all that have the command's outputs
-                    self._end_stragglers()
+                for process in self.processes():
+                    send_signal(process, int(number))
         return True
 
-    def _obey_node(self) -> bool:
-        """Returns False if it has closed the socket."""
-        try:
-            number = int(self._control.recv(PACKET_BYTES_MAX) or 0)
-        except ConnectionError:
-            return False
-        if number == RESIZED:
-            os.killpg(self._runtime.pid, RESIZED)
-        elif number:
-            for process in self._tree():
-                send_signal(process, number)
-        return bool(number)
-
-    def _end_stragglers(self) -> None:
+    def _count_stragglers(self) -> int:
         deadline_s = time.monotonic() + STRAGGLERS_S
-        while (left := self._tree()) and time.monotonic() < deadline_s:
+        while (left := self.processes()) and time.monotonic() < deadline_s:
             time.sleep(10 * POLL_S)
-        self._left_running += len(left)
-        self._kill()
+        return len(left)
 
     def _kill(self) -> None:
         deadline_s = time.monotonic() + KILL_S
-        while left := self._tree():
+        while left := self.processes():
             if time.monotonic() > deadline_s:
                 raise OSError(f"{len(left)} of its processes did not end within {KILL_S:g} s of their kill")
             for process in left:
                 send_signal(process, signal.SIGKILL)
             time.sleep(POLL_S)
-
-    def _tree(self) -> list[Path]:
-        return _marked(self._processes, {self._mark})
 
 
 def _marked(processes: Path, marks: set[int]) -> list[Path]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import json
 import math
 import os
@@ -10,7 +11,6 @@ import signal
 import socket
 import termios
 import time
-import tty
 from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager, suppress
 from typing import Final
@@ -20,7 +20,7 @@ from idunno.base.os_errors import reason
 from idunno.base.tasks import Tasks, is_set_within
 from idunno.ipc.masking import Mask
 from idunno.sandbox.child.container_usage import Usage, UsageFile
-from idunno.sandbox.child.exec_messages import PACKET_BYTES_MAX, RESIZED, STARTED, Exit, Run
+from idunno.sandbox.child.exec_messages import PACKET_BYTES_MAX, STARTED, Exit, Run
 from idunno.sandbox.volumes.changes import Change
 
 COMMANDS_MAX: Final = 32
@@ -38,12 +38,26 @@ class Pipe:
     def __init__(self, descriptor: int) -> None:
         os.set_blocking(descriptor, False)
         self.file = os.fdopen(descriptor, "rb", buffering=0)
+        self._has_news, self._is_final = asyncio.Event(), False
+
+    def finish(self) -> None:
+        """The command has ended. So does this, once it is empty: the app may have opened it too."""
+        self._is_final = True
+        self._has_news.set()
 
     async def read(self, size: int) -> bytes:
         """Empty at its end."""
-        while (data := self.file.read(size)) is None:
-            await _readable(self.file.fileno())
-        return data
+        while (data := self._read_now(size)) is None and not self._is_final:
+            await _readable(self.file.fileno(), self._has_news)
+        return data or b""
+
+    def _read_now(self, size: int) -> bytes | None:
+        try:
+            return self.file.read(size)
+        except OSError as error:
+            if error.errno != errno.EIO:  # the end of a terminal
+                raise
+            return b""
 
     async def write(self, data: bytes) -> int:
         """Returns how much it has taken. Raises OSError if the command no longer reads."""
@@ -52,19 +66,22 @@ class Pipe:
             try:
                 return os.write(self.file.fileno(), data)
             except BlockingIOError:
-                await _ready(self.file.fileno(), loop.add_writer, loop.remove_writer)
+                await _ready(self.file.fileno(), asyncio.Event(), loop.add_writer, loop.remove_writer)
 
 
-async def _readable(descriptor: int) -> None:
+async def _readable(descriptor: int, event: asyncio.Event) -> None:
     loop = asyncio.get_running_loop()
-    await _ready(descriptor, loop.add_reader, loop.remove_reader)
+    await _ready(descriptor, event, loop.add_reader, loop.remove_reader)
 
 
-async def _ready(descriptor: int, add: Callable[..., None], remove: Callable[[int], object]) -> None:
-    is_ready = asyncio.Event()
-    add(descriptor, is_ready.set)
+async def _ready(
+    descriptor: int, event: asyncio.Event, add: Callable[..., None], remove: Callable[[int], object]
+) -> None:
+    """Wait for the descriptor, or for whatever else sets the event."""
+    event.clear()
+    add(descriptor, event.set)
     try:
-        await is_ready.wait()
+        await event.wait()
     finally:
         remove(descriptor)
 
@@ -73,8 +90,8 @@ class Command:
     """One command. Its owner reads both outputs, and must `close` it. Raises OSError."""
 
     def __init__(self, run: Run, channel: socket.socket) -> None:
-        self.has_terminal, self.began_ns = bool(run.terminal), time.time_ns()
-        self.is_started = False
+        self.began_ns = time.time_ns()
+        self.is_started = self.has_terminal = False
         self.has_answered = asyncio.Event()  # it has started, or ended
         self.has_ended = asyncio.Event()
         self.outcome = Exit(None)
@@ -83,48 +100,57 @@ class Command:
         if len(packet) > PACKET_BYTES_MAX:
             raise TooLarge(f"a command has at most {PACKET_BYTES_MAX // 1024} KiB: pass the rest as standard input")
         with ExitStack() as ours, ExitStack() as theirs:
-            self._control, control = socket.socketpair(type=socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
-            ours.enter_context(self._control)
-            theirs.enter_context(control).setblocking(True)
-            streams: list[int] = []
+            self._control, control = socket.socketpair(type=socket.SOCK_SEQPACKET)
+            ours.enter_context(self._control).setblocking(False)
+            given = [theirs.enter_context(control).fileno()]
 
             def split(own: int, other: int) -> Pipe:
                 theirs.callback(os.close, other)
-                streams.append(other)
+                given.append(other)
                 pipe = Pipe(own)
                 ours.enter_context(pipe.file)
                 return pipe
 
-            self.stdin = split(*os.openpty()) if run.terminal else split(*reversed(_pipe()))
-            self.stdout, self.stderr = split(*_pipe()), split(*_pipe())
-            if run.terminal:
-                tty.setraw(streams[0])  # the terminal in the container echoes and edits
-                termios.tcsetwinsize(streams[0], (run.rows, run.columns))
+            self.stdin, self.stdout, self.stderr = split(*reversed(_pipe())), split(*_pipe()), split(*_pipe())
             self._control.send(packet)
-            socket.send_fds(channel, [b"\n"], [control.fileno(), *streams])
+            socket.send_fds(channel, [b"\n"], given)
             ours.pop_all()
 
     async def follow(self) -> None:
         """Read the supervisor's messages, until the command has ended."""
         try:
-            while packet := await self._receive():
-                if (message := json.loads(packet)) != STARTED:
-                    self.outcome = Exit(*message)
-                    return
-                self.is_started = True
-                self.has_answered.set()
+            packet, terminal = await self._receive()
+            if packet == STARTED:
+                self._on_started(terminal)
+                packet, _ = await self._receive()
+            if packet:
+                self.outcome = Exit(*json.loads(packet))
         finally:
             self._control.close()
+            self.stdout.finish()
+            self.stderr.finish()
             self.has_answered.set()
             self.has_ended.set()
 
-    async def _receive(self) -> bytes:
-        """Empty if the supervisor has ended."""
+    def _on_started(self, terminal: list[int]) -> None:
+        if terminal:
+            master, is_closed = Pipe(terminal[0]), self.stdout.file.closed
+            for unused in (self.stdin, self.stdout, *([master] if is_closed else [])):
+                unused.file.close()
+            self.stdin = self.stdout = master
+        self.is_started, self.has_terminal = True, bool(terminal)
+        self.has_answered.set()
+
+    async def _receive(self) -> tuple[bytes, list[int]]:
+        """A packet and its descriptors. It is empty if the supervisor has ended."""
         while True:
             # A reset only says that it has left a signal unread. Its last packets follow.
             with suppress(BlockingIOError, ConnectionResetError):
-                return self._control.recv(PACKET_BYTES_MAX)
-            await _readable(self._control.fileno())
+                packet, descriptors, _, _ = socket.recv_fds(self._control, PACKET_BYTES_MAX, 1)
+                for descriptor in descriptors:
+                    os.set_inheritable(descriptor, False)
+                return packet, descriptors
+            await _readable(self._control.fileno(), asyncio.Event())
 
     def send_signal(self, number: int) -> None:
         """To all its processes."""
@@ -135,7 +161,6 @@ class Command:
     def resize(self, rows: int, columns: int) -> None:
         if self.has_terminal:
             termios.tcsetwinsize(self.stdin.file, (rows, columns))
-            self.send_signal(RESIZED)
 
     def kill_for(self, why: str) -> None:
         if not self.has_ended.is_set():

@@ -68,7 +68,8 @@ class RunningCommand:
     ) -> RunningCommand:
         """Raises IdunnoError if it has certainly not started."""
         request = call.request
-        command = await commands.begin(Run(request.command, request.terminal, request.size.rows, request.size.columns))
+        terminal = "" if request.detach else request.terminal
+        command = await commands.begin(Run(request.command, terminal, request.size.rows, request.size.columns))
         return cls(node, call, container, process, commands, command)
 
     def close(self) -> None:

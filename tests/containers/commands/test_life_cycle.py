@@ -1,0 +1,83 @@
+"""A command beside the app's limits, copies, sleep, deploys and failures."""
+
+import pytest
+
+from idunno.base.errors import Conflict, Unconfirmed
+from tests.cluster.harness import until
+
+pytestmark = pytest.mark.core
+
+
+@pytest.mark.parametrize(
+    ("script", "setting"),
+    [
+        ("tail /dev/zero", "--memory"),
+        ("while :; do head -c 10000000 /dev/zero >> /tmp/large; usleep 50000; done", "sandbox_disk"),
+        ("head -c 30000000 /dev/zero > data/large; sleep 999", "--volume-size"),
+    ],
+)
+def test_at_a_limit_the_command_ends_and_the_app_serves_on(app, script, setting):
+    before = app.identity()
+    with pytest.raises(Unconfirmed, match=setting):
+        app.sh(script)
+    assert app.sh("sleep 1; rm -f /tmp/large data/large").exit_code == 0  # the node checks again meanwhile
+    assert (app.identity(), app.get()) == (before, b"served\n")
+
+
+def test_a_copy_during_a_command_is_busy_and_the_command_goes_on(app, tmp_path):
+    def newest_copy(name):
+        app.sh(f"echo {name} > data/{name}")
+        app.cluster.command("volume", "get", app.name, str(tmp_path / name))
+        return max(app.cluster.json("volume", "show", app.name)["copies"], key=lambda one: one["number"])
+
+    with app.sleeping() as command:
+        assert newest_copy("during")["consistency"] == "busy"
+        assert app.get() == b"served\n"
+        assert app.sleepers() == 2
+        assert not command.done()
+    assert newest_copy("after")["consistency"] == "clean"
+
+
+def test_a_deploy_ends_a_command_which_is_not_repeated_and_does_not_pass_for_done(app):
+    with app.start("trap 'exit 0' TERM; echo once | tee -a data/runs; sleep 999 & wait") as command:
+        assert command.stdout.readline() == b"once\n"
+        app.deploy("--env", "RELEASE=2")
+        assert command.wait() == 3
+    assert app.sh("cat data/runs; echo $RELEASE").stdout == b"once\n2\n"
+
+
+def test_a_command_that_kills_its_container_has_an_unknown_outcome(new_app, engine):
+    app = new_app("fragile")
+    app.deploy("--command", "sh -c 'httpd -f -p 8080; exit 1'")
+    with pytest.raises(Unconfirmed):
+        app.sh("killall httpd; sleep 999")
+    app.admin.undeploy(app.name)
+
+
+def test_it_wakes_a_sleeper_keeps_it_awake_and_is_refused_by_a_stopped_app(new_app):
+    def is_asleep():
+        return app.cluster.json("models", app.name)["asleep"]
+
+    app = new_app("sleeper")
+    app.config("--sleep-after", "1s")
+    app.deploy()
+    until(is_asleep, "its sleep")
+    assert app.sh("sleep 4; wget -qO- localhost:8080").stdout == b"served\n"
+    until(is_asleep, "its sleep")
+    app.admin.stop(app.name)
+    with pytest.raises(Conflict):
+        app.sh("true")
+    app.admin.undeploy(app.name)
+
+
+@pytest.mark.parametrize("killed", ["entry", "worker"])
+def test_a_killed_node_ends_the_command_with_an_unknown_outcome(app, cluster, killed):
+    node = "n1" if killed == "entry" else app.sh("true").node
+    with app.start(f"echo once | tee -a data/{killed}; sleep 999") as command:
+        assert command.stdout.readline() == b"once\n"
+        cluster.kill(node)
+        assert command.wait() == 3
+    cluster.up()
+    until(lambda: cluster.run("exec", app.name, "true").returncode == 0, "its return", timeout_s=90)
+    assert cluster.command("exec", app.name, "cat", f"data/{killed}") == "once\n"
+    until(lambda: not app.sleepers(), "its end")
