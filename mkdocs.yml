@@ -94,6 +94,7 @@ nav:
           - reference/fetch.md
           - reference/volumes.md
           - reference/discarded-files.md
+          - reference/exec.md
           - reference/links.md
           - reference/model-py.md
           - reference/config.md
