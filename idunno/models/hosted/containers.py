@@ -32,6 +32,7 @@ class Container(msgspec.Struct, frozen=True, omit_defaults=True):
     stop_signal: str = ""  # a name or number, which replaces STOPSIGNAL
     has_init: bool = False
     shm_bytes: int = 0  # only for a warning: /dev/shm follows the memory limit
+    path_words: tuple[str, ...] = ()  # as in Signature, from the sources of its build; release 0.7.0 ignores them
 
 
 def flag_words(flag: tuple[str, str]) -> tuple[str, ...]:

@@ -6,6 +6,7 @@ A path may hold a caller's data. So a route's name keeps only words of the app's
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
@@ -18,6 +19,11 @@ SEGMENTS_MAX: Final = 8
 PATH_BYTES_MAX: Final = 256
 UNKNOWN_MAX: Final = 16
 CACHED_MAX: Final = 256
+WORDS_MAX: Final = 256
+"""Each node keeps each signature."""
+SOURCES_MAX: Final = 500
+SOURCE_CHARACTERS_MAX: Final = 256 * 1024
+_WORD: Final = re.compile(r"[A-Za-z_.][\w.-]{0,31}", re.ASCII)
 
 
 class Route(NamedTuple):
@@ -33,6 +39,12 @@ class Route(NamedTuple):
 
 ROWS: Final = Route("", "")
 """Stands for a model's rows, which a web app gets on its declared route."""
+
+
+def words_of(paths: Iterable[str]) -> tuple[str, ...]:
+    """The first distinct words of the paths in an app's sources."""
+    words = (word for path in paths for word in path.split("/"))
+    return tuple(dict.fromkeys(filter(_WORD.fullmatch, words)))[:WORDS_MAX]
 
 
 class RouteNames:

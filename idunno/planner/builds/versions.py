@@ -31,6 +31,7 @@ from idunno.planner.builds.build import Build
 from idunno.planner.builds.launches import ContainerStart, expected_config
 from idunno.planner.builds.plans import ContainerPlan
 from idunno.planner.compat import stored_findings
+from idunno.planner.needs.route_words import route_words
 from idunno.planner.projects.differences import left_out_env_file
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.runs.supplied import names_in
@@ -58,10 +59,11 @@ def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint
         stop_signal=settings.stop_signal,
         has_init=settings.has_init,
         shm_bytes=settings.shm_bytes,
+        path_words=route_words(build.context.root, build.context.files()) if build and image else (),
     )
     workers, differences = start.workers(), start.differences({*_supplied(plan), *start.secrets})
     if (old := plan.exported) is not None and old.container is not None:  # it knows more than its image says
-        container = replace(container, port=container.port or old.container.port)
+        container = replace(container, port=container.port or old.container.port, path_words=old.container.path_words)
         if not (options.command or options.arguments):
             container = replace(container, command=old.container.command, framework=old.container.framework)
             container = replace(container, port_variable=old.container.port_variable)
