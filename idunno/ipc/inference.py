@@ -207,6 +207,8 @@ class BatchResponse(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     outputs leave those rows out."""
     frame: TunnelFrame | None = None
     has_tunnels: bool = False  # in a report
+    app_s: Seconds | None = None
+    """How long a WebStep has waited for the app. Release 0.7.0 does not send it."""
 
 
 BatchRequest: TypeAlias = RowsRequest | BodyRequest | StreamRequest | WebStep | RowsWithOptions | BodiesWithOptions

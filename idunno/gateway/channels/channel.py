@@ -438,7 +438,13 @@ def _web_outcome(response: BatchResponse, data: bytes, version: int) -> WebRespo
     if (event := response.web) is None or (event.status < 200 and not _may_lack_status(event, data)):
         return ModelFailed("the app's process sent a response that does not match the request")
     return WebResponse(
-        version, status=event.status, headers=event.headers, body=data, is_last=event.is_last, waiting=event.waiting
+        version,
+        status=event.status,
+        headers=event.headers,
+        body=data,
+        is_last=event.is_last,
+        waiting=event.waiting,
+        app_s=response.app_s,
     )
 
 

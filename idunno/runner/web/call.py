@@ -42,6 +42,7 @@ class AppCall:
         self.began_s = math.inf
         self.cancel_s = math.inf  # when its handler is cancelled
         self.step: WebStep | None = None  # the one that waits for an event
+        self.step_s = 0.0  # when that step came
         self.due_s = 0.0  # when that step is answered in any case; without one, when the call expires
         self.status = self.events = 0
         self.headers: Headers = []

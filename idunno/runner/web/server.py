@@ -199,6 +199,7 @@ class WebServer:
             step,
             now_s + (TICK_S if step.step == "open" or (call.status and not call.events) else POLL_S),
         )
+        call.step_s = now_s
         if step.step == "close":
             call.step = None
             self._close(call)
@@ -250,14 +251,15 @@ class WebServer:
     def _answer_if_ready(self, call: AppCall, *, is_due: bool = False) -> None:
         if (step := call.step) is None or not ((has_event := call.has_event(step.sequence)) or call.error or is_due):
             return
-        call.step, call.due_s = None, time.monotonic() + step.keep_s
+        now_s = time.monotonic()
+        call.step, call.due_s = None, now_s + step.keep_s
         if call.error is not None and not has_event:
             self._close(call)
             self._refuse(step, call.error)
             return
         is_first = not call.events  # a repeated poll must not count a row again
         event, data = call.event(step.sequence, step.bytes_max)
-        self._respond(step.id, event, data)
+        self._respond(step.id, event, data, app_s=now_s - call.step_s)
         if event.is_last and step.step == "open":  # else it stays until its end has arrived
             self._close(call)
         if call.is_declared and event.is_last and is_first and event.status < 300:

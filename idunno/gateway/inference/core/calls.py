@@ -192,6 +192,7 @@ class OpenCall:
         self.poller: Poller | None = None
         self.is_in_rollout = False  # a rollout has chosen its version, and not its client
         self._opening: StepRequest | None = None
+        self._is_polled = False
 
     @cached_property
     def prefixes(self) -> Prefixes:
@@ -234,6 +235,8 @@ class OpenCall:
     def finish(self, outcome: Outcome) -> None:
         was_finished = self.request.finished
         self.cancel()
+        if self._is_polled and not was_finished:
+            self._count_polls()
         if isinstance(outcome, Outputs) and not was_finished:
             self.request.done(outcome)
         elif isinstance(outcome, IdunnoError) and not was_finished:
@@ -284,8 +287,16 @@ class OpenCall:
                 Pin(trip.worker, trip.process),
                 self.id if self.is_generator else 0,
             )
+            self._is_polled = True
             (self.calls.pollers.get(key) or Poller(key, self)).add(self)
         return None
+
+    def _count_polls(self) -> None:
+        """The model has worked since the opening returned. Other requests may share that trip."""
+        if (trip := self.request.trip) is not None:
+            now = self.calls.clock()
+            compute_s = trip.compute_s + now - trip.returned
+            self.request.trip = msgspec.structs.replace(trip, returned=now, compute_s=compute_s)
 
     def _end(self, answered: Answered) -> None:
         self.finish(answered)

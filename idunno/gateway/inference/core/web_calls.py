@@ -39,6 +39,7 @@ class WebResponse(Outputs, frozen=True, gc=False, kw_only=True):
     body: bytes
     is_last: bool = True
     waiting: int = 0  # as in WebEvent
+    app_s: float | None = None  # as in BatchResponse
 
 
 NOT_REPEATED: Final = "the request may have taken effect, and is not repeated"
@@ -140,6 +141,7 @@ class WebCall(OpenCall):
     def on_outcome(self, step: WebStepRequest, outcome: Outcome) -> None:
         if step is not self._step:
             return
+        self._count_time(step, outcome.app_s if isinstance(outcome, WebResponse) else None)
         if isinstance(outcome, WebResponse):
             self._step = None
             if self.pin is None and (trip := step.trip) is not None:
@@ -153,6 +155,18 @@ class WebCall(OpenCall):
         else:
             self.finish(outcome if isinstance(outcome, IdunnoError) else ModelFailed(MISMATCH))
             self._step = None
+
+    def _count_time(self, step: WebStepRequest, app_s: float | None) -> None:
+        """The request's trip is the sum of its steps. Pauses for a slow client lie outside it."""
+        whole, trip = self.request.trip, step.trip
+        if trip is None:
+            return
+        if step.pin is None:
+            trip.compute_s = max(trip.compute_s, app_s or 0.0)
+        elif whole is not None:
+            seconds = self.calls.clock() - trip.sent
+            whole.returned += seconds
+            whole.compute_s += seconds if app_s is None else min(app_s, seconds)
 
     def _begins_again(self, error: IdunnoError) -> bool:
         if self.request.finished or self.events:
