@@ -32,6 +32,7 @@ class Span(msgspec.Struct, AsDataclass, frozen=True):
     error: str = ""
     method: str = ""
     path: str = ""  # of a request to a web app, or a failed one; without the query
+    caller: str = ""  # of a request: its user, or else its address
 
 
 class Trace(msgspec.Struct, AsDataclass, frozen=True):

@@ -65,7 +65,8 @@ def drawn(trace: Trace, columns: int, *, every: bool = False) -> Iterator[str]:
     nodes = [">".join(dict.fromkeys(one.node for one in (span, *stages.get(span.span, ())))) for span in shown]
     name_width, node_width = max(map(len, names)), max(map(len, nodes))
     width = max(20, columns - name_width - node_width - 17)
-    yield f"trace {trace.trace}, {duration(seconds)}"
+    callers = ", ".join(dict.fromkeys(span.caller for span in shown if span.caller))
+    yield f"trace {trace.trace}, {duration(seconds)}{callers and f', from {callers}'}"
     for span, name, node in zip(shown, names, nodes, strict=True):
         bar = _bar(stages.get(span.span) or [span], start, (seconds or 1e-9) / width, width)
         yield f"{name:<{name_width}}  {node:<{node_width}} {duration(span.seconds):>10} |{bar}|"

@@ -532,6 +532,7 @@ class ClientRequest(InferenceRequest):
             seconds=service.clock() - self.started,
             error=error,
             request=service.history.request_id(self.number) if self.number else "",
+            caller=self.caller,
         )
         service.failures.add(failed)
 

@@ -32,6 +32,7 @@ class FailedRequest(msgspec.Struct):
     error: str
     request: str  # its id, if it has one
     others: int = 0  # later ones with this status, which get no line
+    caller: str = ""  # its user, or else its address
 
     @property
     def route(self) -> str:
@@ -48,11 +49,18 @@ class FailedRequest(msgspec.Struct):
         """Its line."""
         what = f"{self.method} {self.path}" if self.method else "predict"
         text = f"failed request: {what} {self.status} in {1000 * self.seconds:.0f} ms"
+        if self.caller:
+            text += f", from {self.caller}"
         if self.request:
             text += f", id {self.request}"
         if self.others:
             text += f" (and {self.others} more with this status)"
         return f"{text}: {self.error}" if self.error else text
+
+
+def has_status(kind: Kind, status: int) -> bool:
+    """Whether the failed requests of this kind have that status."""
+    return kind[0] == kind_of(b"%d" % status, b"", b"")[0]
 
 
 class FailureReports:

@@ -80,6 +80,7 @@ def request_spans(past: PastRequest, *, with_error: bool) -> list[Span]:
     error = "" if past.status < 400 else f"{past.status}: {past.error}" if with_error else str(past.status)
     parent = context_of(past.request, past.traceparent).parent
     whole = Span(span_id(past.request), parent, f"request to {past.model}", past.node, past.at, past.seconds, error)
+    whole = msgspec.structs.replace(whole, caller=past.client)
     if with_error:
         whole = msgspec.structs.replace(whole, method=past.method, path=past.path)
     stages = past.stages

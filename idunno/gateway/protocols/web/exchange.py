@@ -6,6 +6,7 @@
 # Rule 3: no shared cache may store a response that sets a session cookie, or that one has admitted.
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from functools import lru_cache, partial
 from typing import Final, NamedTuple, TypeAlias
@@ -33,6 +34,7 @@ from idunno.models.hosted.web import Headers, WebRequest, is_heartbeat
 
 UNAVAILABLE: Final = "the app cannot respond now: for the reason, run `idunno status` or `idunno trace X-REQUEST-ID`"
 """For all errors at a public address. The true one may name nodes, users or the app's code."""
+_is_address: Final = re.compile(r"[0-9.]{7,15}|[0-9a-fA-F]{0,4}:[0-9a-fA-F:.]{1,44}").fullmatch
 CheckAccess: TypeAlias = Callable[[str, KeyState | None], None]
 """Takes a model and a key. Raises IdunnoError once that caller may no longer use the app."""
 
@@ -82,12 +84,15 @@ class Exchange(WebClientRequest):
             forwarded_for = request.headers.get(b"x-forwarded-for")
             if forwarded_for and (host := proxies.client_in(forwarded_for)):
                 client = host, 0
+                if _is_address(host):  # other text could pass for a user's name
+                    self.caller = request.user or host
         elif direct_headers is not None:
             headers = direct_headers + client_headers(client[0])
         if b"transfer-encoding" in request.headers and not head.tunnel:  # a WSGI app reads no body without a length
             headers = [*headers, (b"content-length", b"%d" % len(request.body))]
         if request.key is not None:
-            headers = [*headers, caller_header(request.key.key.user)]
+            self.caller = request.key.key.user  # also where no key is needed
+            headers = [*headers, caller_header(self.caller)]
         if sessions is not None and scheme == "https":
             self._cookie_line = sessions.cookie_line(request)
         self._root = head.root_path.encode()

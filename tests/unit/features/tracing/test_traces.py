@@ -73,6 +73,8 @@ async def test_a_request_is_drawn_stage_by_stage_below_the_span_of_its_caller():
     lines = list(drawn(trace, 59))
     assert lines[1] == "request to digits  n1>n2     2.50 s |<<....~~##########>>|"
     assert lines[3] == "# computing      1.25 s  50%"
+    assert trace.spans[0].caller == "alice"
+    assert "alice" in lines[0]
 
 
 async def test_a_user_sees_only_own_requests_and_a_reader_not_what_an_error_quotes():

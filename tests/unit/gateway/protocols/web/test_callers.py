@@ -79,3 +79,22 @@ def test_only_reads_at_a_host_of_an_app_may_be_compressed(at):
     own = at(Address("web:shop"))
     own.send("GET /")
     assert not own.heads[0].may_compress
+
+
+@pytest.mark.parametrize(
+    ("headers", "caller"),
+    [
+        ([BEARER, "x-forwarded-for: 6.6.6.6"], "ben"),
+        (["x-forwarded-for: 6.6.6.6"], "6.6.6.6"),
+        (["x-forwarded-for: 2001:db8::1"], "2001:db8::1"),
+        (["x-forwarded-for: root"], "127.0.0.1"),
+    ],
+)
+async def test_a_failed_request_names_its_user_or_its_address_behind_a_proxy(at, headers, caller):
+    front, reported = with_domain(at(DOMAIN_PORT), public=set() if BEARER in headers else {"shop"}), []
+    front.server.trust_proxies("127.0.0.1")
+    front.service.failures.add = reported.append
+    front.send("GET /", *headers, host=SHOP)
+    front.respond(status=500)
+    assert f" {caller}," in reported[0].text()
+    assert front.service.history.last("n1")[0].client == caller
