@@ -21,6 +21,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
             os.kill(os.getpid(), 9)
         if self.path == "/write":
             os.system("date > /rows.db")
+        if self.path == "/quote":
+            time.sleep(0.3)
+            return self.send_error(500)
         if self.path == "/hang":
             time.sleep(1000)
         self.reply({"id": ID, "variables": dict(os.environ)})
@@ -93,6 +96,16 @@ def test_files_that_would_be_lost_are_named(cluster, client, gateway, project):
     assert requests.get(f"{gateway}/web/writes/write", timeout=60).ok
     until(lambda: "/rows.db" in str(cluster.command("models", "writes")), "the warning")
     client.undeploy("writes")
+
+
+def test_a_500_has_a_route_the_apps_time_and_a_hint(cluster, client, project):
+    client.deploy("silent", project, container=True, workers=1)
+    assert "quote" in client.signature("silent").path_words
+    for member in cluster.members():  # one has the container, and the other forwards to it
+        response = requests.get(f"http://{member['http']}/web/silent/quote", timeout=60)
+        assert client.trace(response.headers["x-request-id"]).stages["computing"] >= 0.25
+    until(lambda: "LOGGING" in client.model_logs("silent", level="error").hint, "the hint")
+    client.undeploy("silent")
 
 
 def test_a_hung_server_is_replaced(client, gateway, project):

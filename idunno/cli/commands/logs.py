@@ -10,10 +10,11 @@ from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 import click
 from click.core import ParameterSource
 
+from idunno.base.errors import InvalidArgument
 from idunno.cli.common import render
-from idunno.cli.common.options import MODEL, NODE, Moment, Section, Text, command, settings
+from idunno.cli.common.options import MODEL, NODE, Count, Moment, Section, Text, command, settings
 from idunno.cli.common.running import json_line, note, usage, work
-from idunno.features.model_logs.cli import point_to_model_log, show_model_log
+from idunno.features.model_logs.cli import is_deployed, point_to_model_log, show_model_log
 
 if TYPE_CHECKING:
     from idunno.client.admin.operations import Matches
@@ -27,6 +28,8 @@ LIMIT_MAX = 100_000
 RECENT_MINUTES = 10
 FOLLOW_S = 2.0
 """The least pause between two searches, each of which starts a process on every node."""
+MODEL_FILTERS = ("ignore_case", "since_ms", "level")
+"""The options of `grep` that also apply to a model's log."""
 COLOURS = {"warning": "yellow", "error": "red", "critical": "red"}
 
 
@@ -203,25 +206,64 @@ async def _follow(cluster: Cluster, pattern: str, options: SearchOptions, *, is_
         await asyncio.sleep(max(FOLLOW_S, 10 * max(found.node_seconds.values(), default=0.0)))
 
 
+def _show_model_log(model: str, pattern: str, last: int | None, follow: bool, options: SearchOptions) -> None:
+    from idunno.features.model_logs.core.selection import LogFilter
+
+    ctx = click.get_current_context()
+    for option in grep.params:
+        name = option.name or ""
+        is_given = name in options and ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE
+        if is_given and name not in MODEL_FILTERS:
+            raise usage(
+                f"{option.opts[-1]} is only for the nodes' logs: --model takes a pattern, -i, --since, --level and -n"
+            )
+    try:
+        wanted = LogFilter(pattern, options["ignore_case"], options["since_ms"], options["level"] or "", last)
+    except InvalidArgument as error:
+        raise usage(str(error)) from None
+    work(lambda cluster: show_model_log(cluster, model, wanted, follow=follow))
+
+
+def _lines_need_model(pattern: str | None, last: int) -> click.UsageError:
+    is_model = pattern is not None and work(lambda cluster: is_deployed(cluster, pattern))
+    return usage(
+        f"-n is for the log of an app or model: run `idunno logs --model {pattern if is_model else 'NAME'} -n {last}`; "
+        "shorten the nodes' logs with --since"
+    )
+
+
 @command(
-    "logs", section=Section.EVERYDAY, brief="show recent log lines", example="idunno logs --level warning --since 1h"
+    "logs",
+    section=Section.EVERYDAY,
+    brief="show recent log lines",
+    example="idunno logs --model shop --level error --since 1h\nidunno logs --level warning --since 1h",
 )
 @click.argument("pattern", type=Text(empty=True), required=False)
-@click.option("--model", type=MODEL, metavar="NAME", help="Print this model's own log instead (owners and admins).")
+@click.option(
+    "--model", type=MODEL, metavar="NAME", help="Print the log of this app or model instead (owners and admins)."
+)
 @click.option("-f", "--follow", is_flag=True, help="Keep printing new lines, until Ctrl-C.")
+@click.option("-n", "last", type=Count(min=0), metavar="N", help="With --model: print only the last N lines.")
 @click.pass_context
 def logs(
-    ctx: click.Context, /, pattern: str | None, model: str | None, follow: bool, **options: Unpack[SearchOptions]
+    ctx: click.Context,
+    /,
+    pattern: str | None,
+    model: str | None,
+    follow: bool,
+    last: int | None,
+    **options: Unpack[SearchOptions],
 ) -> None:
     """Print the last 10 minutes of all nodes' logs, merged by time: as text on a terminal, and
     otherwise as they are stored. With PATTERN, this is the same as `idunno grep`.
 
-    With --model, print that model's prints, tracebacks and failed requests, from all nodes."""
+    With --model, print the prints, tracebacks and failed requests of that app or model, from all
+    nodes. PATTERN, -i, --since and --level select among them, and keep each traceback whole."""
     if model is not None:
-        if any(ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE for name in ("pattern", *options)):
-            raise usage("--model takes no pattern or filter: pipe its output into grep")
-        work(lambda cluster: show_model_log(cluster, model, follow=follow))
+        _show_model_log(model, pattern or "", last, follow, options)
         return
+    if last is not None:
+        raise _lines_need_model(pattern, last)
     if follow and any(options.get(name) for name in ("count_only", "after", "before", "around", "until_ms", "files")):
         raise usage("--follow does not work with --count, -A, -B, -C, --until or --files")
     is_readable = pattern is None and sys.stdout.isatty() and not (settings().json or options["files"])
@@ -238,6 +280,6 @@ def logs(
             work(lambda cluster: point_to_model_log(cluster, pattern))
 
 
-logs.params[3:] = grep.params[1:]
+logs.params[4:] = grep.params[1:]
 
 COMMANDS = [logs, grep]

@@ -32,6 +32,7 @@ class ModelLog(msgspec.Struct, AsDataclass, frozen=True):
     truncated: bool = False  # some earlier lines are no longer kept
     unreachable: dict[str, str] = {}  # by node: why its lines are missing
     has_more: bool = False  # with `oldest_first`: later lines did not fit
+    hint: str = ""  # how to get the traceback of a 500, if a container has printed none
 
 
 class ModelLogQuery(msgspec.Struct, frozen=True):

@@ -15,17 +15,39 @@ FAILURE_LINES: Final = 80
 
 class ModelLogs(Base):
     async def model_logs(
-        self, model: str, *, after: Mapping[str, int] | None = None, oldest_first: bool = False
+        self,
+        model: str,
+        *,
+        after: Mapping[str, int] | None = None,
+        oldest_first: bool = False,
+        pattern: str = "",
+        ignore_case: bool = False,
+        since_ms: int | None = None,
+        level: str = "",
+        last: int | None = None,
     ) -> ModelLog:
         """Return a model's newest prints, with its tracebacks and failed requests, from all nodes.
 
         To follow it, pass the `cursor` of the last response as `after`. To read all that is kept,
-        do that with `oldest_first`, while `has_more` is true. Raises NotFound, and
-        PermissionDenied unless you own the model or are an admin.
+        do that with `oldest_first`, while `has_more` is true.
 
-        >>> [line.text for line in (await cluster.model_logs("churn")).lines]
+        A filter searches all that is kept, and selects a traceback as a whole. `pattern` is a
+        regular expression, `since_ms` a Unix time, and `level` the lowest of "debug", "info",
+        "warning" and "error". `last` keeps only so many lines. Raises InvalidArgument, NotFound,
+        and PermissionDenied unless you own the model or are an admin.
+
+        >>> [line.text for line in (await cluster.model_logs("churn", level="error")).lines]
         """
-        return await self._call(MODEL_LOGS, ModelLogQuery(model, dict(after or {}), oldest_first))
+        from idunno.features.model_logs.core.reading import read_filtered
+        from idunno.features.model_logs.core.selection import LogFilter
+
+        async def read(*, after: Mapping[str, int] | None = None, oldest_first: bool = False) -> ModelLog:
+            return await self._call(MODEL_LOGS, ModelLogQuery(model, dict(after or {}), oldest_first))
+
+        wanted = LogFilter(pattern, ignore_case, since_ms, level.lower(), last)
+        if wanted.takes_all:
+            return await read(after=after, oldest_first=oldest_first)
+        return await read_filtered(read, after or {}, wanted)
 
 
 async def newest_line(client: Base, model: str, version: int, node: str) -> str:

@@ -2,7 +2,8 @@
 
 Rule 1: a traceback may arrive in pieces, with the prints of other threads between them.
 Rule 2: nothing marks the end of an exception's message. It is written at once, so the next lines
-        of the same read count as part of it.
+        of the same read count as part of it, up to one that states a level.
+Rule 3: the stacks of other languages have no first line to know them by. They begin at a frame.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from typing import Final
 from zlib import crc32
 
 from idunno.features.model_logs.core.errors import Category, Error, kind_of, without_ids
+from idunno.features.model_logs.core.levels import stated_level
 from idunno.features.model_logs.core.lines import OVERHEAD_BYTES, Line, size_of
 
 ERROR_BYTES_MAX: Final = 180 * 1024
@@ -37,6 +39,18 @@ _IN_GROUP: Final = re.compile(rb" {2,}(?:\|(?: |$)|\+-)")
 _EXCEPTION: Final = re.compile(rb"[ |]*([\w.<>]*(?:Error|Exception|Group|Exit|Interrupt))(?::|$)")
 _OTHER_EXCEPTION: Final = re.compile(rb"((?:[\w<>]+\.)+\w+|[A-Z]+[a-z]\w*)(?::|$)")
 """A print may look the same."""
+_OTHER_STACK: Final = re.compile(
+    rb"\s+at \S.{0,500}(?:\)|:\d+|:line \d+)(?: \{| ~?\[.*\])?$"  # JavaScript, Java, C#
+    rb"|\s+(?:from )?\S+:\d+:in "  # Ruby
+    rb"|goroutine \d+ \[|Stack trace:$|stack backtrace:$"  # Go, PHP, Rust
+    rb"|\{.*\\n {4}at \S"  # JavaScript's, logged as JSON
+)
+_IN_OTHER_STACK: Final = re.compile(rb"\s|\}$|Caused by: |#\d+ |created by |[\w./*()-]+\(.*\)$")
+
+
+def names_exception(text: str) -> bool:
+    """Whether a line begins as in `KeyError: 'age'`."""
+    return _EXCEPTION.match(text.encode()) is not None
 
 
 def with_hints(texts: Iterable[str]) -> Iterator[str]:
@@ -59,14 +73,16 @@ class ErrorFinder:
         changed: dict[int, _OpenError] = {}
         for line in lines:
             text = COLOURS.sub(b"", line.text)
+            if self._open is not None and self._open.has_ended:
+                self._open = None
             if (category := self._begun_by(text)) is not None:
                 # `logging` puts its message before the traceback.
                 title = self._previous if category == "traceback" else None
                 self._open = changed[line.at_us] = _OpenError(category, title, line, text)
-            elif self._open is not None and self._open.has_ended:
-                self._open = None
             elif self._open is not None and self._open.take(line, text):
                 changed[self._open.at_us] = self._open
+            elif _OTHER_STACK.match(text):
+                self._open = changed[line.at_us] = _OtherStack("traceback", self._previous, line, text)
             self._previous = line
         if self._open is not None:
             self._open.end_message()
@@ -156,6 +172,8 @@ class _OpenError:
         is_code = self._is_in_stack and text.startswith((b"  ", "│".encode(), "╰".encode()))
         if is_code or _IN_GROUP.match(text) or (self.is_chained and not text):
             return True
+        if self._message_bytes > 0 and stated_level(text.decode(errors="ignore")):
+            self.end_message()
         self._message_bytes -= len(text) + OVERHEAD_BYTES
         return self._message_bytes >= 0
 
@@ -167,3 +185,18 @@ class _OpenError:
             mark = cut[0]._replace(text=b"[lines cut]")
             self._lines[FIRST_LINES : FIRST_LINES + 2] = [mark]
             self._size += mark.size - size_of(cut)
+
+
+class _OtherStack(_OpenError):
+    """The stack of a language other than Python. It ends at the first line that is not its own."""
+
+    def error(self) -> Error:
+        place, message = self._message, self._lines[0].text  # its first frame, and the line before
+        return Error(self.at_us, self._category, kind_of(place, without_ids(message), message), list(self._lines))
+
+    def take(self, line: Line, text: bytes) -> bool:
+        if not _IN_OTHER_STACK.match(text):
+            self._strays = STRAY_LINES_MAX
+            return False
+        self._extend([line])
+        return True

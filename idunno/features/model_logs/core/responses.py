@@ -41,6 +41,7 @@ class NodeLines(msgspec.Struct, frozen=True):
     truncated: bool
     errors: list[ErrorLines] = []
     has_more: bool = False
+    traceback_us: int = 0  # of its newest one, also before the cursor; release 0.7.0 does not send it
 
 
 def node_digest(lines: Iterable[Line], errors: list[Error], after_us: int, *, truncated: bool) -> NodeLines:
@@ -48,14 +49,20 @@ def node_digest(lines: Iterable[Line], errors: list[Error], after_us: int, *, tr
     new_errors = [error for error in errors if error.lines[-1].at_us > after_us]
     newest = _fitting(reversed(later), MODEL_BYTES_MAX)
     chosen = _later(newest, most_varied(new_errors, DIGEST_BYTES), after_us)
-    return NodeLines(chosen, truncated or len(chosen) < len(later), _marks(new_errors, chosen))
+    return NodeLines(
+        chosen, truncated or len(chosen) < len(later), _marks(new_errors, chosen), traceback_us=_traceback_us(errors)
+    )
 
 
 def node_page(lines: Iterable[Line], errors: list[Error], after_us: int, room: int, *, truncated: bool) -> NodeLines:
     """`lines` must have no gap within `room`."""
     later = _later(lines, errors, after_us)
     chosen = list(_fitting(later, room))
-    return NodeLines(chosen, truncated, _marks(errors, chosen), has_more=len(chosen) < len(later))
+    return NodeLines(chosen, truncated, _marks(errors, chosen), len(chosen) < len(later), _traceback_us(errors))
+
+
+def _traceback_us(errors: list[Error]) -> int:
+    return max((error.lines[-1].at_us for error in errors if error.category == "traceback"), default=0)
 
 
 def _later(lines: Iterable[Line], errors: list[Error], after_us: int) -> list[Line]:

@@ -17,6 +17,7 @@ from idunno.coordinator.state_machine.permissions import owns
 from idunno.coordinator.state_machine.schema.effects import Effect, ModelChanged
 from idunno.features.model_logs.api import MODEL_LOGS, ModelLog, ModelLogQuery
 from idunno.features.model_logs.core.buffers import MODEL_BYTES_MAX
+from idunno.features.model_logs.core.hints import hint_for
 from idunno.features.model_logs.core.responses import Merger, NodeLines
 from idunno.features.model_logs.service.request_lines import RequestLines, SecretsOf
 from idunno.features.model_logs.service.store import LogStore, Policy
@@ -72,6 +73,13 @@ class ModelLogService:
         versions = [one.version for one in machine.registry.versions(model)]
         return Policy(min(versions), machine.configs.of(model).keep_logs) if versions else None
 
+    def _current_containers(self, model: str) -> set[int]:
+        """The versions with a container, from the serving one on: earlier faults may be fixed."""
+        registry = self._node.machine.registry
+        current = registry.find(model)
+        versions = [one for one in registry.versions(model) if current and one.version >= current.version]
+        return {one.version for one in versions if one.needs.container}
+
     def _follow(self, index: Index, effect: Effect) -> None:
         assert isinstance(effect, ModelChanged)
         if self._node.machine.registry.find(effect.model) is None:
@@ -104,4 +112,7 @@ class ModelLogService:
         if policy.is_kept:  # a node that is down still has its files
             down = [member for member in self._node.members() if not member.is_alive and member.state != "left"]
             unreachable |= {member.name: f"it is {member.state}" for member in down}
-        return msgspec.structs.replace(merged, cursor=query.after | merged.cursor, unreachable=unreachable)
+        hint = (
+            "" if unreachable else hint_for(sent.values(), self._current_containers(model))
+        )  # that node may have the traceback
+        return msgspec.structs.replace(merged, cursor=query.after | merged.cursor, unreachable=unreachable, hint=hint)

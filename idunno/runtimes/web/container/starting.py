@@ -121,7 +121,7 @@ class Startup:
         finally:
             for probe in self._probes.values():
                 probe.task.cancel()
-        sys.stderr.write(f"idunno: the container answers on port {port}\n")
+        sys.stderr.write(f"info: the container answers on port {port}\n")
         return self._probes[port]
 
     async def _find_port(self, deadline_s: float, is_patient: bool) -> int:

@@ -15,7 +15,7 @@ function withNewestPrints(lines) {
 
 // New lines are fetched at each `tick`, so a hidden page asks for none.
 export const Log = part((redraw, signal) => {
-  let lines = [], last = null, error = '', isCut = false, isLoading = false, fetchedFor = null, onlyErrors = false, shown = []
+  let lines = [], last = null, error = '', hint = '', isCut = false, isLoading = false, fetchedFor = null, onlyErrors = false, shown = []
   const load = async model => {
     isLoading = true
     try {
@@ -25,6 +25,7 @@ export const Log = part((redraw, signal) => {
       const all = [...continues ? lines : [], ...last.lines.map(line => ({ source: sourceOf(line), text: line.text, isError: line.is_error }))]
       lines = withNewestPrints(all)
       isCut ||= last.truncated || lines.length < all.length
+      if (last.hint || last.lines.some(line => line.is_error)) hint = last.hint
       error = ''
     } catch (failure) { error = failure.message }
     isLoading = false
@@ -40,6 +41,7 @@ export const Log = part((redraw, signal) => {
     return html`${errors.length > 0 && html`<p class="periods note">${Filter('All', false)}${Filter('Errors', true)}</p>`}
       ${lines.length ? html`<div class="printed" tabindex="0" role="region" aria-label="Log of ${model}"><ol>${list(shown, line => line, Line)}</ol></div>`
       : last && html`<p class="note">It has printed nothing since its workers started.</p>`}
+      ${hint && html`<p class="note warn">${withCode(hint)}</p>`}
       ${isCut && html`<p class="note">These are the newest lines, and earlier errors. <code>idunno logs --model ${model}</code> prints all that are kept.</p>`}
       ${silent.length > 0 && html`<p class="note warn">No response from ${silent.join(', ')}.</p>`}
       ${error && html`<p class="note bad">✕ ${withCode(error)}</p>`}`
