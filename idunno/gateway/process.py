@@ -224,7 +224,10 @@ class Process:
             return ControlResponse(message.id, counts=self.service.all_counts())
         history, node = self.service.history, self.dispatcher.node
         return ControlResponse(
-            message.id, history.last(node, after=message.after, limit=message.limit, only_traced=message.only_traced)
+            message.id,
+            history.last(
+                node, after=message.after, limit=message.limit, only_traced=message.only_traced, wanted=message.wanted
+            ),
         )
 
     async def _invite(self, invite: Invite) -> None:

@@ -161,6 +161,10 @@ class Page:
           field.dispatchEvent(new Event('input', {{ bubbles: true }}))
         }})(document.querySelector({json.dumps(selector)}))""")
 
+    def choose(self, selector, value):
+        self.fill(selector, value)
+        self.run(f"document.querySelector({json.dumps(selector)}).dispatchEvent(new Event('change'))")
+
     def click(self, selector):
         self.wait(f"document.querySelector({json.dumps(selector)})")
         self.run(f"document.querySelector({json.dumps(selector)}).click()")

@@ -89,6 +89,28 @@ def test_an_admin_sees_how_the_app_runs_and_fails(page, cluster):
     page.shows(f"GET {PATH}", ".requests")
     assert "card=" not in page.text("main")
     assert page.run("document.images.length") == 0
+    for _ in range(30):
+        send(cluster, "GET", "/web/shop/missing")
+    page.wait("!document.querySelector('.requests').textContent.includes('orders')")
+    page.choose(".filters select:first-child", "shop")
+    page.choose(".filters select:last-child", "5xx")
+    page.shows(f"GET {PATH}", ".requests")
+    assert page.run("document.querySelectorAll('.requests tbody tr').length") == 2
+    assert page.run("document.images.length") == 0
+
+
+def test_one_command_leads_from_a_500_to_its_cause(cluster):
+    errors = cluster.look("logs", "--model", "shop", "--level", "error", "--since", "1h")
+    assert ("KeyError" in errors, "500 in" in errors, "127.0.0.1" in errors, "chatter" in errors) == (
+        True,
+        True,
+        True,
+        False,
+    )
+    assert "Traceback" in cluster.look("logs", "--model", "shop", "-i", "keyerror")
+    assert len(cluster.json("logs", "--model", "shop", "-n", "3")["lines"]) == 3
+    assert "idunno logs --model shop -n 3" in cluster.start("logs", "shop", "-n", "3").communicate()[1]
+    assert "--node" in cluster.start("logs", "--model", "shop", "--node", "n1").communicate()[1]
 
 
 def test_a_reader_sees_no_path_or_log_and_a_stranger_no_route_or_setting(page, cluster):

@@ -12,6 +12,7 @@ import msgspec
 from idunno.base.ids import parse_address
 from idunno.base.structs import message_decoder
 from idunno.features.canary.core.pairs import Sample
+from idunno.features.dashboard.core.request_filter import RequestFilter
 from idunno.gateway.access.core.keys import Key
 from idunno.gateway.inference.core.health import FailingVersion
 from idunno.gateway.inference.core.history import KEPT_MAX, PastRequest
@@ -237,6 +238,7 @@ class GetStats(msgspec.Struct, frozen=True, tag="look"):
     only_traced: bool = False
     counts: bool = False
     health: bool = False
+    wanted: RequestFilter | None = None
 
 
 class Invite(msgspec.Struct, frozen=True, tag="invite"):

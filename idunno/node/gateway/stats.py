@@ -6,6 +6,7 @@ import itertools
 from collections.abc import Callable
 from typing import Final
 
+from idunno.features.dashboard.core.request_filter import RequestFilter
 from idunno.gateway.control.messages import ControlResponse, GetStats, Invitation, Invite
 from idunno.gateway.inference.core.health import FailingVersion
 from idunno.gateway.inference.core.history import KEPT_MAX, PastRequest
@@ -23,9 +24,11 @@ class GatewayStats:
         self._send, self._numbers = send, itertools.count()
         self._waiting: dict[int, asyncio.Future[ControlResponse]] = {}
 
-    async def requests(self, *, after: int = 0, limit: int = KEPT_MAX, only_traced: bool = False) -> list[PastRequest]:
+    async def requests(
+        self, *, after: int = 0, limit: int = KEPT_MAX, only_traced: bool = False, wanted: RequestFilter | None = None
+    ) -> list[PastRequest]:
         """Newest first. `after`: the greatest number that the caller knows."""
-        return (await self._call(GetStats(next(self._numbers), after, limit, only_traced))).requests
+        return (await self._call(GetStats(next(self._numbers), after, limit, only_traced, wanted=wanted))).requests
 
     async def counts(self) -> list[Counts]:
         """The statistics of all models. They restart at 0 with each gateway."""

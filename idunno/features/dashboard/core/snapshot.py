@@ -247,11 +247,9 @@ def seen_by(actor: Actor, snapshot: Snapshot) -> Snapshot:
         runs = [run for run in runs if run.client == actor.name]
         own = {job.job for job in jobs}
         tasks = [task for task in tasks if task.job in own]
-        requests = [request for request in requests if request.client == actor.name]
     elif actor.role is Role.READER:
         jobs = list(map(_without_failed_files, jobs))
         runs = list(map(_without_failed_files, runs))
-        requests = [msgspec.structs.replace(one, error="", method="", path="") for one in requests[:REQUESTS_SHOWN]]
     if not actor.may(Role.ADMIN):
         schedules = [row for row in schedules if actor.name and actor.name in (row.owner, row.runs_as, *row.co_owners)]
         models = [
@@ -269,8 +267,16 @@ def seen_by(actor: Actor, snapshot: Snapshot) -> Snapshot:
         jobs=jobs[:JOBS_SHOWN],
         runs=runs[:JOBS_SHOWN],
         tasks=tasks,
-        requests=requests[:REQUESTS_SHOWN],
+        requests=requests_seen_by(actor, requests, REQUESTS_SHOWN),
     )
+
+
+def requests_seen_by(actor: Actor, requests: Sequence[RequestRow], limit: int) -> list[RequestRow]:
+    """A user sees only their own. An error or a path may quote data, so a reader sees neither."""
+    shown = [one for one in requests if actor.role is not Role.USER or one.client == actor.name][:limit]
+    if actor.role is Role.READER:
+        return [msgspec.structs.replace(one, error="", method="", path="") for one in shown]
+    return shown
 
 
 def _with_error(issue: Attention, schedules: Sequence[ScheduleRow]) -> Attention:

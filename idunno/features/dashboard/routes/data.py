@@ -27,6 +27,8 @@ from idunno.features.audit.api import AUDIT, AuditQuery
 from idunno.features.dashboard.api import WATCH, Watch
 from idunno.features.dashboard.core.log_lines import newest
 from idunno.features.dashboard.core.model_page import MODEL_PAGE
+from idunno.features.dashboard.core.request_filter import filter_of
+from idunno.features.dashboard.core.request_search import FIND_REQUESTS
 from idunno.features.dashboard.routes.pages import PRIVATE, query_of, respond_json, serve_file
 from idunno.features.dashboard.routes.tables import Tables
 from idunno.features.dashboard.routes.viewers import ANONYMOUS, Viewers, cookie_prefix
@@ -80,6 +82,7 @@ class Dashboard:
         yield HttpRoute("GET", "/api/models/{model}/settings", action(self._model_settings))
         yield HttpRoute("GET", "/api/applications/{model}", action(self._application))
         yield HttpRoute("GET", "/api/trainings", action(self._trainings))
+        yield HttpRoute("GET", "/api/requests", action(self._requests))
         yield HttpRoute("GET", "/api/audit", action(self._audit))
         yield HttpRoute("GET", "/api/logs", action(self._logs), early=True)
         yield HttpRoute("POST", "/api/try/{model}", action(self._predict))
@@ -238,6 +241,12 @@ class Dashboard:
             async with asyncio.timeout(STORE_S), self._clients.cluster_of(user) as cluster:
                 found = (await cluster.trainings())[-TRAININGS_SHOWN:]
         respond_json(request, {"trainings": found})
+
+    async def _requests(self, request: Request) -> None:
+        user, args = await self._viewers.user(request), query_of(request)
+        wanted = filter_of(args.get("model", ""), args.get("status", ""))
+        async with self._clients.cluster_of(user) as cluster:
+            respond_json(request, await cluster.session.call(FIND_REQUESTS, wanted, timeout_s=SNAPSHOT_S))
 
     async def _audit(self, request: Request) -> None:
         user, args = await self._viewers.user(request), query_of(request)

@@ -10,6 +10,7 @@ from idunno.coordinator.state_machine.schema.effects import ModelChanged, TaskCo
 from idunno.features.dashboard.service.history import History
 from idunno.features.dashboard.service.metrics import NodeMetrics
 from idunno.features.dashboard.service.model_pages import ModelPages
+from idunno.features.dashboard.service.request_search import RequestSearch
 from idunno.features.dashboard.service.sign_in import SignInService
 from idunno.features.dashboard.service.snapshots import Snapshots
 from idunno.features.dashboard.service.vitals import VitalsService
@@ -59,6 +60,7 @@ class DashboardService:
         history = self._history = History(node, counts=serving.stats.counts, members=members)
         node.applier.subscribe(history.follow, TaskCompleted, ModelChanged)
         ModelPages(node, history, serving.http, members=members, usage=usage)
+        RequestSearch(node, serving.stats, members=members)
         VitalsService(node, platform, history, serving.stats, task_times=task_times, usage=usage, sleep=sleep)
         differences = self.drift_tracker = DriftTracker(node.machine, self._drift.of_cluster)
         self._drift.reported = differences.record

@@ -98,7 +98,7 @@ class VitalsService:
             waiting=history.waiting,
             steps={at: history.day.own[at] for at in (step - 1, step) if at in history.day.own},
             tasks=self._bars(min(asked.seconds, SHOWN_S)),
-            requests=[_row(request) for request in requests],
+            requests=[request_row(request) for request in requests],
             newest=requests[0].number if requests else max(1, asked.after),
             minute=history.last_minute(),
             usage=self._usage(),
@@ -131,7 +131,7 @@ def _used(total: int, free: int) -> Used:
     return Used(max(0, total - free) // MEMORY_STEP * MEMORY_STEP, total)
 
 
-def _row(request: PastRequest) -> RequestRow:
+def request_row(request: PastRequest) -> RequestRow:
     fields = {name: getattr(request, name) for name in RequestRow.__struct_fields__}
     fields["stages"] = {name: round(seconds, 6) for name, seconds in msgspec.structs.asdict(request.stages).items()}
     return RequestRow(**fields)

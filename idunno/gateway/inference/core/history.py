@@ -12,6 +12,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from idunno.features.dashboard.core.request_filter import RequestFilter
 from idunno.gateway.inference.core.request import RoundTrip
 
 KEPT_MAX: Final = 1_000
@@ -95,12 +96,22 @@ class History:
     def trace(self, entry: Entry, traceparent: str) -> None:
         self._traced.append((entry, traceparent))
 
-    def last(self, node: str, *, after: int = 0, limit: int = KEPT_MAX, only_traced: bool = False) -> list[PastRequest]:
+    def last(
+        self,
+        node: str,
+        *,
+        after: int = 0,
+        limit: int = KEPT_MAX,
+        only_traced: bool = False,
+        wanted: RequestFilter | None = None,
+    ) -> list[PastRequest]:
         """Newest first. `after`: the greatest number that the caller knows."""
         parents = {entry[0]: parent for entry, parent in self._traced}
         entries = [entry for entry, _ in self._traced]
         if not only_traced:
             entries += [*self.succeeded, *self.failed]
+        if wanted is not None:
+            entries = [entry for entry in entries if wanted.takes(entry[1], entry[3], entry[4])]
         new = {entry[0]: entry for entry in entries if entry[0] > after}
         to_wall_s = self._wall_time() - self._clock()
         numbers = sorted(new, reverse=True)[:limit]

@@ -1,9 +1,12 @@
 // Requests and logs: the latency breakdown of recent requests, and a search of all logs.
+// A filter searches all that the gateways remember.
 // The list is paused while the pointer is on it or a request is open.
 import { html, list, part } from '../dom.js'
 import { call, store } from '../store.js'
 import { Command, Empty, SignIn, clock, took, many } from '../ui.js'
 
+const SHOWN = 14, REFRESH_S = 3
+const STATUSES = [['5xx', 'server errors'], ['4xx', 'client errors'], ['3xx', 'redirects'], ['2xx', 'successes']]
 const STAGES = [['read', 'read'], ['wait', 'queue'], ['way', 'transit'], ['compute', 'compute'], ['answer', 'respond']]
 
 const Row = part(() => ({ r, open, toggle }) => {
@@ -52,21 +55,53 @@ const Logs = part(redraw => {
     ${found && (found.error ? html`<p class="bad" role="alert">✕ ${found.error}</p>` : Found(found))}</section>`
 })
 
-export const Requests = part(redraw => {
+function Reach({ requests, has_more, lacks }) {
+  return html`${!requests.length && html`<p class="none">No recent request matches.</p>`}
+    ${has_more && html`<p class="note">These are the newest ${requests.length} that match.</p>`}
+    ${Object.entries(lacks).map(([name, why]) => html`<p class="note warn">◐ Requests of ${name} may be missing: ${why}.</p>`)}`
+}
+
+export const Requests = part((redraw, signal) => {
   let open = '', held = null, pinned = false, rows
+  let filter = { model: '', status: '' }, found = null, loading = null, fetchedFor = null
   const toggle = id => { open = open === id ? '' : id; pinned = !!open; held = rows; redraw() }
   const hold = () => { pinned = !held; held = held ? null : rows; open = ''; redraw() }
   const point = on => () => { if (!pinned) { held = on ? rows : null; redraw() } }
-  return ({ data: { requests, models, members, you } }) => {
+  const load = async () => {
+    const asked = loading = filter
+    const response = await call('/api/requests', asked, { signal }).catch(error => ({ error: error.message }))
+    if (asked !== filter) return
+    if (!found) held = null // the pointer may have come before the first rows
+    found = response
+    loading = null
+    redraw()
+  }
+  const choose = name => event => {
+    filter = { ...filter, [name]: event.target.value }
+    found = held = loading = fetchedFor = null
+    pinned = false
+    open = ''
+    redraw()
+  }
+  return ({ data: { requests, models, applications, members, you, now } }) => {
     if (!you.name) return SignIn('requests and logs')
     const logs = Logs({ machines: members.map(m => m.name).join(' ') })
-    rows = held || requests.slice(0, 14)
-    if (!requests.length) return html`${Empty('No request yet', html`<p>Each request appears here with its latency breakdown.</p>
-      ${Command({ text: models.length ? `idunno predict ${models[0].model} image.png` : 'idunno deploy digits examples/digits/digits.onnx' })}`)}${logs}`
+    const isFiltered = !!(filter.model || filter.status), tick = Math.floor(now / REFRESH_S)
+    if (isFiltered && !loading && !(held && found) && tick !== fetchedFor) { fetchedFor = tick; load() }
+    rows = held || (isFiltered ? found?.requests || [] : requests.slice(0, SHOWN))
+    const names = [...new Set([...models.map(m => m.model), ...applications.map(a => a.name), filter.model])].filter(Boolean)
+    const filters = html`<div class="filters" role="search" aria-label="Filter the requests">
+      <select aria-label="App or model" .onchange=${choose('model')}><option value="">all apps and models</option>${list(names, name => name, name => html`<option value=${name} selected=${name === filter.model}>${name}</option>`)}</select>
+      <select aria-label="Status" .onchange=${choose('status')}><option value="">any status</option>${STATUSES.map(([status, text]) => html`<option value=${status} selected=${status === filter.status}>${status}: ${text}</option>`)}</select></div>`
+    // A user's own requests may all be older than those of the snapshot.
+    if (!requests.length && !isFiltered) return html`${Empty('No request yet', html`<p>Each request appears here with its latency breakdown.</p>
+      ${Command({ text: models.length ? `idunno predict ${models[0].model} image.png` : 'idunno deploy digits examples/digits/digits.onnx' })}`)}${names.length > 0 && filters}${logs}`
     return html`<div class="title"><h1>Recent requests</h1><p class="key">${STAGES.map(([id, text]) => html`<span><i class="dot ${id}"></i>${text}</span>`)}</p>
         <div class="tools"><button type="button" aria-pressed=${!!held} .onclick=${hold}>${held ? 'Resume' : 'Pause'}</button></div></div>
+      ${filters}
       <div class="wrap" .onmouseenter=${point(true)} .onmouseleave=${point(false)}><table class="requests"><thead><tr><th scope="col" class="extra">Time</th><th scope="col">Model</th><th scope="col" class="extra">Client</th><th scope="col" class="extra">Machine</th><th scope="col" class="extra">Status</th><th scope="col">Latency breakdown</th><th scope="col" class="n">Total</th></tr></thead>
         <tbody>${list(rows, r => r.request, r => Row({ r, open: open === r.request, toggle }))}</tbody></table></div>
+      <div aria-live="polite">${found && (found.error ? html`<p class="bad" role="alert">✕ ${found.error}</p>` : Reach(found))}</div>
       ${logs}`
   }
 })
