@@ -78,7 +78,7 @@ class Remedy(msgspec.Struct, frozen=True, omit_defaults=True):
     env: tuple[tuple[str, str], ...] = ()  # every user may read these values
     health_path: bool = False
     stop_timeout_s: int = 0
-    command: str = ""  # for a container
+    release: bool = False
     fetch_only: tuple[str, ...] = ()
 
 
@@ -111,7 +111,7 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     @property
     def public(self) -> Finding:
         """As a version may store it."""
-        remedy = msgspec.structs.replace(self.remedy, env=(), command="")
+        remedy = msgspec.structs.replace(self.remedy, env=())
         return Finding(self.kind, self.file, self.public_text or self.text, remedy, self.subject)
 
     @classmethod

@@ -27,6 +27,7 @@ class ProjectFlags(TypedDict):
     network: list[int]
     container: bool | None
     command: str
+    release: bool | None
     port: int
     python: str
     apt: tuple[str, ...]
@@ -51,6 +52,7 @@ def project_of(flags: ProjectFlags) -> ProjectOptions:
         env_file=as_path(flags["env_file"]),
         container=flags["container"],
         command=flags["command"],
+        release=flags["release"],
         port=flags["port"],
         python=flags["python"],
         apt=flags["apt"],
@@ -96,7 +98,7 @@ def _build_args(ctx: click.Context, param: click.Parameter, given: tuple[str, ..
 PROJECT_HEADINGS: Final = {
     "Project": ("--web", "--route", "--requirements", "--group", "--extra", "--relax"),
     "Variables and network": ("--env", "--env-file", "--secret", "--network"),
-    "Container": ("--container", "--build-arg", "--target", "--command", "--port", "--python", "--apt"),
+    "Container": ("--container", "--build-arg", "--target", "--command", "--release", "--port", "--python", "--apt"),
     "Downloads": ("--fetch", "--fetch-only", "--warm"),
 }
 
@@ -155,6 +157,11 @@ project_options: Final = together(
         default="",
         metavar="LINE",
         help="What starts the container's server, in place of ENTRYPOINT and CMD.",
+    ),
+    click.option(
+        "--release/--no-release",
+        default=None,
+        help="Run the Procfile's `release` at every start, before that server. [default: as the serving version]",
     ),
     click.option(
         "--port",

@@ -93,6 +93,8 @@ class ModelEntry(msgspec.Struct, frozen=True):
     container: bool | None = None
     """None: as the last version."""
     command: str = ""
+    release: bool | None = None
+    """False also ends the warning that the serving version has it."""
     port: Annotated[int, msgspec.Meta(ge=0, le=65535)] = 0
     python: str = ""
     apt: list[str] = []
@@ -125,6 +127,7 @@ class ModelEntry(msgspec.Struct, frozen=True):
             extras=tuple(self.extras),
             container=self.container,
             command=self.command,
+            release=self.release,
             port=self.port,
             python=self.python,
             apt=tuple(self.apt),

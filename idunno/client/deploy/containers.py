@@ -135,7 +135,7 @@ async def _dropped_flags(client: Base, plan: ContainerPlan, request: DeployReque
     access = Access(given.secrets, given.ports, (*given.env_file, *found.secrets))
     flags = RecordedFlags(access, request.needs, request.counts)
     spec = await in_thread(run_spec, WEB, found.run_files, flags, plan.options.config)
-    return await find_dropped(client, await serving_version(client, request.model), found, spec, None)
+    return await find_dropped(client, await serving_version(client, request.model), request.project, found, spec, None)
 
 
 def version_fingerprint(plan: ContainerPlan, of_image: str) -> str:

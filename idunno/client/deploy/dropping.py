@@ -23,7 +23,7 @@ from idunno.models.kinds import FoundModel
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.launch import Launch, entry_in
 from idunno.models.kinds.upstream import starts_model
-from idunno.planner.runs.dropped import Dropped, dropped_counts, dropped_flags, dropped_warning
+from idunno.planner.runs.dropped import Dropped, dropped_counts, dropped_flags, dropped_warning, is_ended
 from idunno.planner.runs.options import ProjectOptions, recorded_options
 from idunno.planner.runs.spec import RunSpec
 from idunno.planner.runs.supplied import names_in
@@ -61,7 +61,8 @@ async def keep_options(client: Base, request: DeployRequest) -> tuple[DeployRequ
         given = replace(given, choices=request.choices)
     elif request.choices:
         return replace(request, project=given), ""
-    from idunno.planner.builds.redeploy import kept_note, kept_options, with_foreign_code  # it would slow other deploys
+    # It would slow other deploys.
+    from idunno.planner.builds.redeploy import kept_note, kept_options, replaced_copy_note, with_foreign_code
 
     files = {file.path for file in serving.files}
     kept = await asyncio.to_thread(kept_options, given, old, files, in_container=in_container)
@@ -73,6 +74,8 @@ async def keep_options(client: Base, request: DeployRequest) -> tuple[DeployRequ
     if keeps_one_worker:  # else the kept route would give it replicas
         request = replace(request, counts=counts_of(serving))
     note = kept_note(given, kept, serving.settings.version, keeps_one_worker=keeps_one_worker)
+    if in_container:
+        note = "; ".join(filter(None, [replaced_copy_note(given, kept, old), note]))
     path = request.path if kept.path == given.path else kept.path
     return replace(request, path=path, choices=kept.choices, project=kept), note
 
@@ -93,7 +96,12 @@ def check_kept_model(kept: ProjectOptions, old: Launch) -> None:
 
 
 async def find_dropped(
-    client: Base, serving: StoredModel | None, found: FoundModel, spec: RunSpec, counts: WorkerCounts | None
+    client: Base,
+    serving: StoredModel | None,
+    project: ProjectOptions,
+    found: FoundModel,
+    spec: RunSpec,
+    counts: WorkerCounts | None,
 ) -> list[Dropped]:
     """`counts`: those of the new version, or None not to compare them."""
     if serving is None:
@@ -104,6 +112,7 @@ async def find_dropped(
         return []
     env_file = await asyncio.to_thread(_former_env_file, found, serving)
     dropped = dropped_flags(old, spec, env_file, " or ".join(serving.other_authors or ()))
+    dropped = [one for one in dropped if not is_ended((one.flag, one.value), project)]
     if counts is not None:
         dropped += dropped_counts(old.flags.counts, counts, spec.config.counts)
     if dropped:

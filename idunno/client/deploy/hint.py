@@ -199,14 +199,14 @@ class Hint:
 
     def _additions(self, command: WholeCommand) -> list[str]:
         given, whole = self._options, command.options
-        has_release = any(one.remedy.command for one in command.attempt.findings)
-        is_carried = command.attempt.candidate is not None and whole.container_flags() != given.container_flags()
+        has_other_flags = replace(whole, release=given.release).container_flags() != given.container_flags()
+        is_carried = command.attempt.candidate is not None and has_other_flags
         has_variables = any(one.kind == Kind.VARIABLE for one in command.attempt.guesses)
         additions = {
             "it is built and started as its owner says": is_carried or has_variables,
             "`--fetch` stores its downloads": whole.fetch != given.fetch,
             "`--fetch-only` takes just its default": whole.fetch_only != given.fetch_only,
-            "`--command` runs its release step at every start": has_release,
+            "`--release` runs its release step at every start": whole.release != given.release,
             "`--network` lets it connect": set(whole.access.ports) - set(given.access.ports),
             "a volume keeps its files": command.volumes,
         }
@@ -228,6 +228,7 @@ class Hint:
             "device": options.needs != given.needs and options.needs.device,
             "gpus": options.needs != given.needs and options.needs.gpus > 1 and options.needs.gpus,
             "command": options.command != given.command and options.command,
+            "release": options.release != given.release,
             "path": options.path != given.path and options.path,
             "target": options.target != given.target and options.target,
             **{f"build_args.{name}": text for name, text in options.build_args.items() if name not in given.build_args},

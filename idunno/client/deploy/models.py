@@ -95,6 +95,7 @@ class Models(Base):
         network: Sequence[int] = (),
         container: bool | None = None,
         command: str = "",
+        release: bool | None = None,
         port: int = 0,
         python: str = "",
         apt: Sequence[str] = (),
@@ -132,6 +133,9 @@ class Models(Base):
         its server, and `port` is where that listens. `arguments` go to the image's entry point, in
         place of its CMD. `target` is the Dockerfile's stage to build, and `build_args` has values
         for its ARGs, where None takes one from the environment: see `idunno docs containers`.
+
+        With `release=True`, a container runs the `release` line of the project's Procfile at every
+        start, before its server. A redeploy reads that line again, until `release=False`.
 
         With `fetch=True`, the project starts once on this machine, with a network, and gets the
         requests in `warm`, such as 'POST /ask {"q": "hi"}'. What it downloads becomes part of this
@@ -218,6 +222,7 @@ class Models(Base):
                 env_file=as_path(env_file),
                 container=container,
                 command=command,
+                release=release,
                 port=port,
                 python=python,
                 apt=as_names(apt),

@@ -79,7 +79,7 @@ async def plan_version(client: Base, request: DeployRequest, checked: Checked, s
     await asyncio.to_thread(check_hides_env_files, found, serving, spec.config)
     choice = await replicas.choice_in_cluster(client, spec, serving, is_declared=source.is_declared)
     counts = None if source.is_declared else choice.counts  # in a cluster file, an omitted count means its default
-    dropped = await find_dropped(client, serving, found, spec, counts)
+    dropped = await find_dropped(client, serving, request.project, found, spec, counts)
     dropped = [one for one in dropped if one not in source.announced and (one.is_setting or not request.project.reset)]
     if serving is not None and serving.runtime == WEB and spec.runtime != WEB:
         warning = (

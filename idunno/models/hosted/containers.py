@@ -11,6 +11,8 @@ CONTAINERS_SINCE: Final = 9
 """The state machine version that brought them."""
 ARGUMENTS: Final = "--"
 """The flag under which the entry point's arguments are recorded, as one line for a shell."""
+RELEASE: Final = "--release"
+"""A switch, which is recorded with an empty value."""
 
 
 class Container(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -37,6 +39,8 @@ class Container(msgspec.Struct, frozen=True, omit_defaults=True):
 
 def flag_words(flag: tuple[str, str]) -> tuple[str, ...]:
     """One of `Container.flags`, as on the command line."""
+    if flag[0] == RELEASE:
+        return (RELEASE,)
     try:
         return (ARGUMENTS, *shlex.split(flag[1])) if flag[0] == ARGUMENTS else flag
     except ValueError:  # an exported record may have been edited

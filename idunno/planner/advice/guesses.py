@@ -5,10 +5,8 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Iterator, Mapping
-from pathlib import Path
 from typing import Final
 
-from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
 from idunno.models.findings import Finding, Gain, Kind, Remedy
 from idunno.models.hosted.changed_files import is_within
@@ -19,7 +17,6 @@ from idunno.models.hosted.links import links_in
 from idunno.models.hosted.volumes import normal_path
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
-from idunno.models.kinds.code_paths import UNKNOWN
 from idunno.models.kinds.files import REQUIREMENTS
 from idunno.models.known.imports import MODULES
 from idunno.models.requirements.lines import lines_of, name_of
@@ -28,15 +25,14 @@ from idunno.planner.builds.started_code import started_code
 from idunno.planner.dockerfiles.libraries import PROGRAMS
 from idunno.planner.needs.code import Code
 from idunno.planner.needs.downloads import Download, downloads_of, narrowed_to_defaults
+from idunno.planner.needs.environment import environment_of
 from idunno.planner.needs.kept_files import kept_paths
 from idunno.planner.needs.packages import implied_packages, spacy_models
 from idunno.planner.needs.programs import programs_of
 from idunno.planner.needs.services import HTTPS, HUB_CLIENTS, api_keys, local_services_of_page, services_of
 from idunno.planner.projects.commands import file_of
 from idunno.planner.projects.folder import TESTS
-from idunno.planner.runs.env_files import read_env_file
 from idunno.planner.runs.options import ProjectOptions
-from idunno.planner.runs.supplied import names_in
 
 MODULES_MAX: Final = 150
 """More code is mostly optional features, so only a run shows what it needs."""
@@ -143,16 +139,7 @@ def _unlisted_imports(code: Code, listed: set[str]) -> list[str]:
 def _environment(options: ProjectOptions, found: FoundModel, build: Build | None) -> dict[str, str]:
     """The variables that the app has under the whole command. A secret's value is UNKNOWN."""
     declared = {**build.recipe.env, **build.service.env} if build else found.run_files.launch.env
-    secrets = dict.fromkeys((*options.access.secret_names, *options.config.secrets), UNKNOWN)
-    env_file = options.env_file or found.unused_env_file
-    return {**declared, **secrets, **(_in_env_file(env_file) if env_file else {}), **options.variables}
-
-
-def _in_env_file(path: Path) -> dict[str, str]:
-    try:
-        return read_env_file(path)
-    except InvalidArgument:  # a deploy with that file reports it
-        return dict.fromkeys(names_in(path), UNKNOWN)
+    return {**declared, **environment_of(options, options.env_file or found.unused_env_file)}
 
 
 def _of_files(options: ProjectOptions, code: Code, directory: str, environment: Mapping[str, str]) -> Iterator[Finding]:

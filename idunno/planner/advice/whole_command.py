@@ -166,8 +166,8 @@ def _with_remedy(options: ProjectOptions, remedy: Remedy) -> ProjectOptions:
     if remedy.fetch and options.fetch is None and not options.fetches:
         options = replace(options, fetch=True)
     options = replace(options, fetch_only=options.fetch_only or remedy.fetch_only)
-    if remedy.command and not options.command:
-        options = replace(options, command=remedy.command, web="")
+    if remedy.release and options.release is None:
+        options = replace(options, release=True)
     ports = set(options.access.ports) | (set(remedy.ports) - set(options.config.network))
     access = msgspec.structs.replace(options.access, ports=tuple(sorted(ports)))
     return replace(options, access=access, env={**dict(remedy.env), **options.env})

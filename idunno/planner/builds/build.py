@@ -13,6 +13,7 @@ from blake3 import blake3
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
 from idunno.models.kinds.ignore_file import IGNORE
+from idunno.models.known.credentials import redacted
 from idunno.planner.builds.build_inputs import BuildInputs, build_inputs, check_inputs, input_warnings
 from idunno.planner.builds.builder import origin_of
 from idunno.planner.builds.choosing import gpu_warnings, own_build
@@ -22,6 +23,7 @@ from idunno.planner.builds.own_build import OwnBuild
 from idunno.planner.builds.selection import Selection
 from idunno.planner.dockerfiles.writing import WrittenDockerfile, write_dockerfile
 from idunno.planner.projects.folder import HIDDEN
+from idunno.planner.projects.procfiles import procfile_in
 from idunno.planner.projects.services import on_its_image
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts.private_values import as_digested
@@ -50,6 +52,13 @@ class Build:
     warnings: list[str]  # for the deployer only
     written: WrittenDockerfile | None = field(repr=False)  # None: the Dockerfile is the project's own
     inputs: BuildInputs
+    runs_release: bool = False
+
+    @property
+    def procfile(self) -> Recipe | None:
+        if self.written is not None:
+            return self.written.serving.procfile
+        return procfile_in(self.project.folder, [self.project.directory])
 
     @property
     def recipe(self) -> Recipe:
@@ -64,6 +73,8 @@ class Build:
         else:
             service = f", {origin_of(project.service)}" if project.service else ""
             yield f"the image is built by {project.folder.root / project.dockerfile} from {self.context.root}/{service}"
+            if self.runs_release and self.procfile and self.procfile.release:
+                yield f"it starts with `{redacted(self.procfile.release)}`, as {self.procfile.source} says, then its server"
             if large := self._resent_with_code():
                 yield f"`COPY .` makes every change of code send {large} again: see `idunno docs containers`"
         for name in self.context.emptied:
@@ -107,7 +118,9 @@ class Build:
         hidden = {} if as_released else dict.fromkeys(self.inputs.of_compose)
         choices = self.inputs.target, {**self.inputs.arguments, **hidden}, entrypoint, command
         text = self.written.portable_text if self.written else self.text
-        settings = self.service.run_settings.items()  # the context may lack their file
+        settings = [*self.service.run_settings.items()]  # the context may lack their file, and the Procfile
+        if self.runs_release and self.procfile:
+            settings.append((self.procfile.release, " ".join(self.procfile.command)))
         return blake3(ascii((text, choices, self.context.digest(), *settings)).encode()).hexdigest(16)
 
     def prepare(self, scratch: Path) -> list[str]:
@@ -151,7 +164,7 @@ def plan_build(path: Path, options: ProjectOptions, why_private: WhyPrivate) -> 
     selection.empty_named_env_files()
     written = None if project.dockerfile else write_dockerfile(path, options, context.sizes())
     warnings = [*selection.warnings(), *input_warnings(inputs, dockerfile, options), *gpu_warnings(project, options)]
-    return Build(project, written.text if written else text, context, warnings, written, inputs)
+    return Build(project, written.text if written else text, context, warnings, written, inputs, bool(options.release))
 
 
 def refuse_build_inputs(options: ProjectOptions, what: str) -> None:

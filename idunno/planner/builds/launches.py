@@ -13,11 +13,12 @@ from idunno.models.findings import Finding, Kind, Remedy
 from idunno.models.images.config import RunConfig
 from idunno.models.known.credentials import is_credential
 from idunno.planner.builds.build import Build
-from idunno.planner.builds.release import unrun_release
+from idunno.planner.builds.release import release_findings, web_for_own_image, with_release
 from idunno.planner.projects.commands import commands_of, file_of
 from idunno.planner.projects.differences import READS_ENV_FILE, bounded, unread_env_file
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts import private_values, servers, unapplied
+from idunno.planner.starts.chains import after_steps
 from idunno.planner.starts.hardware import CARD_VARIABLES
 from idunno.planner.starts.recipes import Recipe
 from idunno.planner.starts.run_settings import RunSettings
@@ -42,6 +43,9 @@ class ContainerStart:
         declared = self._declared_command()
         self.replacement, self.secrets = self._with_private_values(declared)  # it replaces ENTRYPOINT and CMD
         self.command = declared or (*(config.entrypoint or ()), *(config.cmd or ()))
+        if options.release and build is not None and build.written is None and self.command:
+            released = with_release(build, self.replacement or self.command)
+            self.replacement = self.replacement if released == self.command else released
         self._recipe = replace(
             build.recipe if build else Recipe("the image", "image"),
             entrypoint=(),
@@ -92,7 +96,7 @@ class ContainerStart:
             found += unapplied.of_service(self._build.service, {*supplied, *self._options.build_args}, gpus)
             found += unapplied.of_build(self._build.service, self._options.build_args)
             found += map(Finding.plain, self._build.project.warnings)
-            found += unrun_release(self._build, self._options)
+            found += release_findings(self._build, self._options)
         if self._build is not None and self._build.written is not None:
             found += self._build.written.findings
         return bounded(found)
@@ -113,7 +117,7 @@ class ContainerStart:
             return ("/bin/sh", "-c", command) if _NEEDS_SHELL.search(command) else tuple(shlex.split(command))
         service, arguments = self._service or Recipe("", "service"), self._options.arguments
         if not (service.entrypoint or service.command or arguments):
-            return ()
+            return web_for_own_image(self._build) if self._build and self._options.release else ()
         words = service.entrypoint if arguments else (*service.entrypoint, *service.command)
         words += arguments
         return words if service.has_entrypoint else (*(self._config.entrypoint or ()), *words)
@@ -126,6 +130,7 @@ class ContainerStart:
         secrets: dict[str, str] = {}
         if build.written is not None:
             command, secrets = private_values.written_command(service, build.written.serving.command, root, options)
+            command = command and after_steps(build.written.serving.steps, command)
         elif not options.command:
             command, secrets = private_values.container_command(service, command, root, options)
         secrets |= private_values.secret_of_build(build.inputs.of_compose)

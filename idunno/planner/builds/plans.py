@@ -52,6 +52,7 @@ def plan_container(path: str | Path, options: ProjectOptions, why_private: WhyPr
     if plan.build is None:
         refuse_writing_options(options, "an image that is already built", "omit it")
         refuse_build_inputs(options, "an image that is already built")
+        _check_keeps_start(plan)
     for file in plan.files:
         if file.path is not None and (why := why_private(file.name, file.path)):
             raise InvalidArgument(
@@ -60,7 +61,19 @@ def plan_container(path: str | Path, options: ProjectOptions, why_private: WhyPr
     return plan
 
 
+def _check_keeps_start(plan: ContainerPlan) -> None:
+    """A built image has no Procfile to read. An exported one has its release in its start."""
+    has_release = plan.exported and recorded_options(plan.exported.container).release and not plan.options.command
+    if plan.options.release or (has_release and plan.options.release is False):
+        flag = "--release" if plan.options.release else "--no-release"
+        raise InvalidArgument(
+            f"{flag} does not apply to an image that is already built: give its whole start with `--command`"
+        )
+
+
 def _check_options(options: ProjectOptions) -> None:
+    if not isinstance(options.release, bool | None):
+        raise InvalidArgument("`release` is a switch: give True, and write the step into the Procfile")
     if options.relax:
         raise InvalidArgument("--relax does not apply to a container, whose own installer takes any pin: omit it")
     if type(options.port) is not int or not 0 <= options.port < 65536:

@@ -21,6 +21,7 @@ from idunno.planner.projects import apps
 from idunno.planner.projects.find import root_of
 from idunno.planner.projects.folder import Folder
 from idunno.planner.projects.services import folder_for
+from idunno.planner.runs.dropped import is_ended
 from idunno.planner.runs.options import ProjectOptions, recorded_options
 
 
@@ -66,6 +67,14 @@ def kept_note(given: ProjectOptions, kept: ProjectOptions, version: int, *, keep
         return ""
     how = "`--reset-options` or `--no-container`" if kept.container != given.container else "`--reset-options`"
     return f"{kept.model} keeps {' and '.join(parts)} of version {version}; {how} ends that"
+
+
+def replaced_copy_note(given: ProjectOptions, kept: ProjectOptions, old: Entry) -> str:
+    """Names the command that `--release` drops, since its author may have added steps; else ""."""
+    command = recorded_options(old.launch.container).command
+    if kept.command or not is_ended(("--command", command), given):
+        return ""
+    return f"`--release` replaces `{redacted(shlex.join(['--command', command]))}`"
 
 
 def _of_sandbox(options: ProjectOptions, old: Entry, files: Collection[str]) -> ProjectOptions:
@@ -117,9 +126,14 @@ def _of_container(options: ProjectOptions, old: Entry) -> ProjectOptions:
     if not options.choices.task:
         options = replace(options, route=options.route or old.launch.route)
     if not (options.command or options.arguments or options.web):
-        options = replace(options, command=recorded.command, arguments=recorded.arguments)
+        command = "" if is_ended(("--command", recorded.command), options) else recorded.command
+        options = replace(options, command=command, arguments=recorded.arguments)
+    if is_image(options.path):
+        return options
+    if options.release is None:
+        options = replace(options, release=recorded.release)
     if not os.path.isdir(options.path):
-        return options if is_image(options.path) else _with_build_inputs(options, recorded)
+        return _with_build_inputs(options, recorded)
     options = replace(options, container=True)
     if given.dockerfile and not is_for_former_device(options, given.dockerfile):
         dockerfile = _kept_file(options, options.folder, given.dockerfile, "deploy a Dockerfile by its path")

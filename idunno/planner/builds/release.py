@@ -1,51 +1,80 @@
-"""A Procfile's `release`, such as a migration, which a container can run before its server."""
+"""A Procfile's `release`, such as a migration, which `--release` runs before a container's server.
+
+Rule 1: a version records only the switch. Each deploy reads the line again.
+"""
 
 from __future__ import annotations
 
 import posixpath
 import re
-import shlex
 from collections.abc import Iterator
 from typing import Final
 
+from idunno.base.errors import InvalidArgument
 from idunno.models.findings import Finding, Gain, Kind, Remedy
 from idunno.models.known.credentials import redacted
 from idunno.planner.builds.build import Build
-from idunno.planner.projects.commands import recipes_in
-from idunno.planner.projects.folder import joined
+from idunno.planner.runs.dropped import may_be_copied
 from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.starts.chains import after_steps, as_step, copied_command
+from idunno.planner.starts.recipes import Recipe
+from idunno.planner.starts.shell import Words
 
 _VARIABLE: Final = re.compile(r'"?\$(\w+|\{\w+\})"?')
-_NEEDS_SUBSHELL: Final = re.compile(r"[;|]|(?<![&>])&(?!&)|(^|&& *)(cd|exec|exit|export)\b")
 _WHEN: Final = "it then runs at every start of every process, so it must be safe to repeat"
+_HIDE_CREDENTIALS: Final = "move its credentials into `--secret`"
 
 
-def unrun_release(build: Build, options: ProjectOptions) -> Iterator[Finding]:
-    """With its command, unless that would publish a credential or replace another start."""
-    if options.command:
-        return
-    if build.written is not None:
-        recipes, directory, has_own_start = [build.service], posixpath.dirname(build.service.source), False
-    else:
-        beside = joined(build.project.directory, "Procfile")
-        recipes, directory = [one for one in recipes_in(build.project.folder) if one.source == beside], ""
-        has_own_start = bool(build.recipe.entrypoint or build.service.entrypoint or build.service.command)
-    for recipe in (one for one in recipes if one.release and one.command):
-        command = _chained(directory, recipe.release, recipe.command[-1])
-        how, remedy = "`--command` runs it before the server", Remedy(container=Gain.COMMANDS, command=command)
-        if has_own_start:
-            how, remedy = "add it to the image's own start, if that lacks it", Remedy()
-        elif redacted(literal := _VARIABLE.sub("***", command)) != literal:
-            how, remedy = "move its credentials into `--secret`, and add `--command 'RELEASE && WEB'`", Remedy()
-        yield Finding(Kind.COMMAND, recipe.source, f"`release` is not run: {how}; {_WHEN}", remedy, "release")
+def web_for_own_image(build: Build) -> Words:
+    """The Procfile's `web`, if neither the project's Dockerfile nor Compose has a start."""
+    procfile = build.procfile
+    return procfile.command if procfile is not None and _lacks_start(build) else ()
 
 
-def _chained(directory: str, *lines: str) -> str:
-    """Each line runs only if those before it have succeeded, and in the same directory."""
-    parts = [f"cd {shlex.quote(directory)}"] if directory else []
-    for line in map(str.strip, lines):
-        if re.search(r"#|\[\[|\bsource ", line):  # platforms run bash, and a comment would hide the rest
-            parts.append(shlex.join(["bash", "-c", line]))
-        else:
-            parts.append(f"( {line} )" if _NEEDS_SUBSHELL.search(line) else line)
-    return " && ".join(parts)
+def with_release(build: Build, command: Words) -> Words:
+    """`command` of the project's own image, after the release. Raises InvalidArgument."""
+    if (procfile := build.procfile) is None or not procfile.release:
+        return command
+    if _has_credentials(procfile.release):
+        raise InvalidArgument(
+            f"{procfile.source}: every user could read its `release` in the container's command: {_HIDE_CREDENTIALS}"
+        )
+    return after_steps([as_step(procfile.release)], command)
+
+
+def release_findings(build: Build, options: ProjectOptions) -> Iterator[Finding]:
+    """What the container does not follow of its Procfile."""
+    if (procfile := build.procfile) is None:
+        if options.release:
+            yield Finding.plain("`--release` runs nothing, because the app has no Procfile: `--no-release` ends it")
+    elif may_be_copied(options.command) and procfile.command:
+        yield from _of_copy(build, procfile, options.command)
+    elif procfile.release and not options.release and procfile.release not in options.command:
+        yield _unrun(build, procfile)
+
+
+def _of_copy(build: Build, procfile: Recipe, command: str) -> Iterator[Finding]:
+    directory = posixpath.dirname(procfile.source) if build.written is not None else ""
+    web = procfile.command[-1].strip()
+    if command not in (web, copied_command(directory, procfile.release, web)):
+        how = "to follow it, deploy with `--release` and without `--command`"
+        yield Finding(Kind.COMMAND, procfile.source, f"it differs from `--command`, which runs in its place: {how}")
+
+
+def _unrun(build: Build, procfile: Recipe) -> Finding:
+    how, remedy = "`--release` runs it before the server", Remedy(container=Gain.COMMANDS, release=True)
+    if build.written is None:
+        if build.recipe.entrypoint or build.service.entrypoint or build.service.command:
+            how, remedy = "add `--release` if the image's own start lacks it", Remedy()
+        elif _has_credentials(procfile.release):
+            how, remedy = f"{_HIDE_CREDENTIALS}, and add `--release`", Remedy()
+    return Finding(Kind.COMMAND, procfile.source, f"`release` is not run: {how}; {_WHEN}", remedy, "release")
+
+
+def _lacks_start(build: Build) -> bool:
+    return build.written is None and not any(one.command or one.entrypoint for one in (build.recipe, build.service))
+
+
+def _has_credentials(line: str) -> bool:
+    literal = _VARIABLE.sub("***", line)  # a variable is no value
+    return redacted(literal) != literal

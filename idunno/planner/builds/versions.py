@@ -15,7 +15,14 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.findings import Finding
-from idunno.models.hosted.containers import ARGUMENTS, CONTAINERS_SINCE, Container, own_architecture, subject_of
+from idunno.models.hosted.containers import (
+    ARGUMENTS,
+    CONTAINERS_SINCE,
+    RELEASE,
+    Container,
+    own_architecture,
+    subject_of,
+)
 from idunno.models.hosted.web import WEB
 from idunno.models.images.image import SavedImage
 from idunno.models.kinds import FoundModel
@@ -108,6 +115,8 @@ def recorded_flags(plan: ContainerPlan) -> tuple[tuple[str, str], ...]:
     given = plan.options.container_flags()
     old = plan.exported.container if plan.exported else None
     replaced = set(map(subject_of, given))
+    if plan.options.command:  # the release is a part of the start that it replaces
+        replaced.add((RELEASE, ""))
     kept = [one for one in old.flags if subject_of(one) not in replaced] if old else []
     kept = [one for one in kept if one[0] not in ("--task", "--option")]  # the plan has them, or a route
     return tuple(sorted([*kept, *given], key=lambda flag: flag[0] == ARGUMENTS))

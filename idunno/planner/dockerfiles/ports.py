@@ -27,9 +27,9 @@ def expected_port(project: Project, serving: Serving) -> str:
     code = "\n".join(map(folder.text, modules))
     if "PORT" in serving.line or _READS_VARIABLE.search(code):
         return ""
-    if len(steps_of(folder, serving.started, variables)) != 1:  # one may be a helper
+    if len(steps := steps_of(folder, serving.started, variables)) != 1:  # one may be a helper
         return ""
-    if named := _IN_COMMAND.search(" ".join(serving.words)):
+    if named := _IN_COMMAND.search(" ".join(steps[0].words)):
         return named[1]
     library = next((one.library for one in servers_in(folder) if one.file in modules[:1]), "")
     is_mounted = any(app.file in modules for app in apps_in(folder, project.options.variables))

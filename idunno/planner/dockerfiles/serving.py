@@ -24,8 +24,10 @@ from idunno.planner.projects.commands import GUNICORN_CONFIG, commands_of, recip
 from idunno.planner.projects.declarations import Declarations
 from idunno.planner.projects.folder import TESTS, Folder, joined, parents
 from idunno.planner.projects.own_servers import OwnServer
+from idunno.planner.projects.procfiles import procfile_in
 from idunno.planner.projects.saved_models import SHOWN_MAX
 from idunno.planner.projects.web_app import launch_of
+from idunno.planner.starts.chains import as_step
 from idunno.planner.starts.recipes import Recipe, in_shell
 from idunno.planner.starts.shell import Words
 
@@ -57,6 +59,9 @@ class Serving:
     """The declaration that the command is from."""
     words: Sequence[str] = ()
     """Of all programs that the command runs, also through scripts."""
+    procfile: Recipe | None = None
+    steps: Sequence[str] = ()
+    """The lines for a shell that run before the command."""
 
     @property
     def line(self) -> str:
@@ -77,6 +82,32 @@ class Serving:
 
 def choose_serving(project: Project) -> Serving:
     """Raises InvalidArgument, OSError."""
+    serving = _server(project)
+    places = [posixpath.dirname(serving.recipe.source)] if serving.recipe.release else serving.places
+    serving = replace(serving, procfile=procfile_in(project.folder, places))
+    return _with_release(project, serving) if project.options.release else serving
+
+
+def _with_release(project: Project, serving: Serving) -> Serving:
+    """The image also gets the packages that the release needs."""
+    if (procfile := serving.procfile) is None:
+        return serving
+    if not procfile.release:
+        project.notes.insert(1, f"{procfile.source} has no `release`, so nothing runs before that")
+        return serving
+    project.notes.insert(1, f"before that, each start runs `{redacted(procfile.release)}`, as {procfile.source} says")
+    recipe = Recipe(procfile.source, "platform", in_shell(procfile.release))
+    release = _as_declared(project, recipe)
+    words = [word for step in steps_of(project.folder, recipe, project.options.variables) for word in step.words]
+    return replace(
+        serving,
+        steps=[as_step(procfile.release, "" if release.directory == serving.directory else in_app(release.directory))],
+        words=[*serving.words, *words],
+        modules=list(dict.fromkeys([*serving.modules, *release.modules])) if serving.modules else (),
+    )
+
+
+def _server(project: Project) -> Serving:
     folder, options = project.folder, project.options
     if options.command and options.web:
         raise InvalidArgument("--command already says which app starts: omit --web")

@@ -26,6 +26,7 @@ from idunno.planner.dockerfiles.manifests import manifest_of
 from idunno.planner.dockerfiles.ports import expected_port
 from idunno.planner.dockerfiles.project import Project
 from idunno.planner.dockerfiles.serving import Serving, choose_serving
+from idunno.planner.dockerfiles.static_files import with_static_files
 from idunno.planner.dockerfiles.syntax import APP, in_app
 from idunno.planner.packages.own_package import PROJECT_FILES
 from idunno.planner.projects.commands import recipes_in
@@ -34,6 +35,7 @@ from idunno.planner.projects.folder import joined, parents
 from idunno.planner.projects.services import folder_for
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts import programs
+from idunno.planner.starts.chains import after_steps
 from idunno.planner.starts.hardware import CARD_VARIABLES
 from idunno.planner.starts.private_values import secrets_of_environment
 from idunno.planner.starts.run_settings import RunSettings
@@ -89,7 +91,7 @@ def write_dockerfile(
 
 
 def _written(project: Project) -> WrittenDockerfile:
-    serving = choose_serving(project)
+    serving = with_static_files(project, choose_serving(project))
     listing = list_packages(project, serving)
     python = choose_python(project, serving, listing)
     base = f"python:{python}-slim"
@@ -173,7 +175,7 @@ def _start(project: Project, serving: Serving, listing: Listing, access: IndexAc
         yield syntax.workdir(serving.directory)
     if steps := list(_build_steps(project, serving)):
         yield run_with_index(steps, list(access.secrets))
-    yield syntax.cmd(serving.command)
+    yield syntax.cmd(after_steps(serving.steps, serving.command))
 
 
 def _variables(project: Project, serving: Serving, listing: Listing) -> dict[str, str]:

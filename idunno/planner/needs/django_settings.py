@@ -1,4 +1,4 @@
-"""Finds the SQLite files in Django's `DATABASES`. Nothing is run.
+"""Reads Django's settings: the SQLite files in `DATABASES`, and its static files. Nothing is run.
 
 Rule 1: the settings are followed in their order, with the deployment's variables, since most
         projects replace a default of SQLite somewhere.
@@ -15,18 +15,20 @@ from typing import Final, NamedTuple, TypeAlias, TypeGuard, TypeVar
 
 from idunno.models.kinds.code_paths import UNKNOWN
 from idunno.models.kinds.syntax_trees import any_tree_of, nodes_of, walk
-from idunno.planner.needs.code import BY_FILE, Code, dotted, named_calls
+from idunno.planner.needs.code import BY_FILE, Call, Code, dotted, named_calls
 from idunno.planner.needs.own_files import Written
 from idunno.planner.needs.values import AppValues, argument_of, name_in
 from idunno.planner.projects.folder import TEXT_BYTES_MAX, joined, parents
 
-_SETTINGS_VARIABLE: Final = "DJANGO_SETTINGS_MODULE"
+SETTINGS_VARIABLE: Final = "DJANGO_SETTINGS_MODULE"
 _URL_VARIABLE: Final = "DATABASE_URL"
 _ENGINES: Final = ("sqlite3", "spatialite")
 _SQLITE_URL: Final = re.compile(r"(?:sqlite|spatialite):///([^?]+)")
 _READS_VARIABLE: Final = re.compile(r"(os\.)?(getenv|environ\.get)|env(\.(str|bool|path))?|(decouple\.)?config")
 _READS_URL: Final = re.compile(r"dj_database_url\.config|env\.(db|db_url|dj_db_url)")
 _PARSES_URL: Final = re.compile(r"dj_database_url\.parse|.*\.db_url_config")
+_REMOTE_STORAGE: Final = re.compile(r"(?i)^storages\.|s3|azure|gcloud|google|cloudinary|minio")
+_REMOTE_URL: Final = re.compile(r"^(https?:)?//")
 _RUNS_TESTS: Final = r"sys\.argv\[.*\] \[?'test'\]?"
 _RETURNED: Final = "return"
 """Among a function's names, where no variable can have it."""
@@ -48,6 +50,50 @@ def django_databases(code: Code, environment: Mapping[str, str]) -> Iterator[Wri
                     yield from (Written(path, module) for path in _strings(database.get("NAME", [])))
 
 
+class StaticSettings(NamedTuple):
+    """What a settings module says on static files."""
+
+    module: str
+    may_have_root: bool
+    may_debug: bool
+    may_use_finders: bool  # WhiteNoise then reads the apps' own folders
+    is_remote: bool  # `collectstatic` uploads them, or pages name another host
+    words: frozenset[str]  # all its strings, since lists such as MIDDLEWARE are not followed
+
+
+def static_settings(code: Code, environment: Mapping[str, str]) -> StaticSettings | None:
+    """Of the first module that the app may use. `environment`: as above. Raises OSError."""
+    if not (modules := _settings_modules(code, environment)):
+        return None
+    names = _Settings(code, modules[0], environment).names
+    constants = (node.value for tree in _trees_from(code, modules[0]).values() for node in nodes_of(tree, ast.Constant))
+    storages = [one for entries in _dicts(names.get("STORAGES", [])) for one in _dicts(entries.get("staticfiles", []))]
+    backends = [*names.get("STATICFILES_STORAGE", []), *(one for each in storages for one in each.get("BACKEND", []))]
+    debug = names.get("DEBUG", [False])
+    return StaticSettings(
+        modules[0],
+        may_have_root=any(names.get("STATIC_ROOT", [])),
+        may_debug=any(map(_is_true, debug)),
+        may_use_finders=any(map(_is_true, names.get("WHITENOISE_USE_FINDERS", debug))),
+        is_remote=_all_match(_REMOTE_STORAGE, backends) or _all_match(_REMOTE_URL, names.get("STATIC_URL", [])),
+        words=frozenset(one for one in constants if isinstance(one, str)),
+    )
+
+
+def _all_match(pattern: re.Pattern[str], values: Values) -> bool:
+    return bool(values) and all(isinstance(one, str) and pattern.search(one) for one in values)
+
+
+def default_settings(code: Code) -> list[str]:
+    """The dotted names that the code gives the variable if it is not set."""
+    return [name for call in _defaults(code) for name in code.strings(call.argument(1))]
+
+
+def _defaults(code: Code) -> list[Call]:
+    calls = code.calls(r".*environ\.setdefault")
+    return [call for call in calls if SETTINGS_VARIABLE in code.strings(call.argument(0))]
+
+
 def _uses_database(code: Code) -> bool:
     """Every new project has the setting, also one that only serves a model."""
     if not code.importers("django"):
@@ -60,12 +106,9 @@ def _uses_database(code: Code) -> bool:
 
 def _settings_modules(code: Code, environment: Mapping[str, str]) -> list[str]:
     """Those that the variable may name, or else all that have the setting."""
-    defaults = [
-        call for call in code.calls(r".*environ\.setdefault") if _SETTINGS_VARIABLE in code.strings(call.argument(0))
-    ]
-    names = [name for call in defaults for name in code.strings(call.argument(1))]
-    if environment.get(_SETTINGS_VARIABLE, UNKNOWN) != UNKNOWN:
-        names = [environment[_SETTINGS_VARIABLE]]
+    defaults, names = _defaults(code), default_settings(code)
+    if environment.get(SETTINGS_VARIABLE, UNKNOWN) != UNKNOWN:
+        names = [environment[SETTINGS_VARIABLE]]
     places = dict.fromkeys(place for call in defaults for place in parents(call.file)) or [""]
     if named := list(filter(None, (_module(code, places, name) for name in dict.fromkeys(names)))):
         return named

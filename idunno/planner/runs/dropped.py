@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from idunno.base.text import some_of
-from idunno.models.hosted.containers import ARGUMENTS, Container, flag_words, subject_of
+from idunno.models.hosted.containers import ARGUMENTS, RELEASE, Container, flag_words, subject_of
 from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.hosted.variables import COMPOSE_BUILD, COMPOSE_COMMAND
 from idunno.models.hosted.web import WEB
-from idunno.planner.runs.options import COUNT_FLAGS, OTHER_WORDS
+from idunno.planner.runs.options import COUNT_FLAGS, OTHER_WORDS, ProjectOptions
 from idunno.planner.runs.spec import RunSpec
 
 
@@ -59,6 +60,20 @@ def _of_container(old: Container | None, new: Container | None) -> list[Dropped]
         return []
     replaced = set(map(subject_of, new.flags))
     return [Dropped(_as_typed(*one), *one, is_setting=False) for one in old.flags if subject_of(one) not in replaced]
+
+
+def may_be_copied(command: str) -> bool:
+    """Whether it has the form `RELEASE && WEB`. No version records where its command is from."""
+    return " && " in re.sub(r"^cd ('[^']*'|\S+) && ", "", command)
+
+
+def is_ended(flag: tuple[str, str], options: ProjectOptions) -> bool:
+    """Whether a deploy drops this flag of the serving version on purpose. `--release` takes the
+    place of a command that was copied from the Procfile."""
+    name, value = flag
+    if name == RELEASE:
+        return options.release is False
+    return name == "--command" and bool(options.release) and may_be_copied(value)
 
 
 def dropped_counts(old: WorkerCounts, new: WorkerCounts, of_name: WorkerCounts) -> list[Dropped]:

@@ -15,7 +15,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.models.findings import Offer
 from idunno.models.hosted.access import NO_ACCESS, Access
 from idunno.models.hosted.config import ModelConfig
-from idunno.models.hosted.containers import ARGUMENTS, Container, flag_words, own_architecture
+from idunno.models.hosted.containers import ARGUMENTS, RELEASE, Container, flag_words, own_architecture
 from idunno.models.hosted.needs import ANY_NODE, GPU, Needs, StatedNeeds
 from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.hosted.sizes import exact_size
@@ -94,6 +94,8 @@ class ProjectOptions:
     """Whether it runs in a container. None: as the name's last version does."""
     command: str = ""
     """A shell's command line, which starts the container's server."""
+    release: bool | None = None
+    """Whether the Procfile's `release` runs before that server. None: as in the serving version."""
     port: int = 0
     python: str = ""
     apt: tuple[str, ...] = ()
@@ -185,6 +187,7 @@ class ProjectOptions:
         """The given options that need a container, as in Container."""
         single = {"--command": self.command, "--port": self.port, "--python": self.python, "--target": self.target}
         flags = [(flag, str(value)) for flag, value in single.items() if value]
+        flags += [(RELEASE, "")] if self.release else []
         flags += [("--apt", name) for name in self.apt]
         public = self.public_build_args
         for name in sorted(self.build_args):
@@ -232,6 +235,8 @@ class ProjectOptions:
             flags.append(("--reset-options",))
         if self.container is False:
             flags.append(("--no-container",))
+        if self.release is False:
+            flags.append(("--no-release",))
         if self.fetch is False:
             flags.append(("--no-fetch",))
         words = [word for flag in arguments_last(flags) for word in flag]
@@ -269,6 +274,7 @@ def recorded_options(container: Container | None) -> ProjectOptions:
     options = dict(value.partition("=")[::2] for flag, value in container.flags if flag == "--option")
     return ProjectOptions(
         command=single.get("--command", ""),
+        release=True if RELEASE in single else None,
         port=container.port,
         python=single.get("--python", ""),
         apt=tuple(value for flag, value in container.flags if flag == "--apt"),

@@ -33,7 +33,7 @@ REMEDIES = {
     "env": (("MODE", "a #b"),),
     "health_path": True,
     "stop_timeout_s": 60,
-    "command": "python migrate.py && gunicorn 'app:app'",
+    "release": True,
     "fetch_only": ("org/small",),
 }
 REQUEST = ["hello", "--param", "a=1"]

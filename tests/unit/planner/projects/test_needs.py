@@ -1,6 +1,5 @@
 """What a project's code shows that it needs, and the one command that supplies it all."""
 
-import shlex
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
@@ -363,20 +362,12 @@ def test_a_word_of_the_project_becomes_no_option(files):
 
 
 @pytest.mark.parametrize(
-    ("release", "options", "first"),
-    [
-        ("python migrate.py", {}, "python migrate.py"),
-        ("migrate --password $PASSWORD", {"container": True, "web": "app:app"}, "migrate --password $PASSWORD"),
-        ("cd db; migrate", {"container": True}, "( cd db; migrate )"),
-        ("migrate # all", {"container": True}, "bash -c 'migrate # all'"),
-        ("migrate pg://me:sesame@db", {"container": True}, ""),
-    ],
+    ("own", "options"), [({}, {}), ({}, {"container": True}), ({"Dockerfile": IMAGE}, {"container": True})]
 )
-def test_a_procfiles_release_runs_before_its_server(release, options, first):
-    files = APP | {"app.py": FLASK, "Procfile": f"release: {release}\nweb: gunicorn app:app"}
-    command = f"{first} && gunicorn app:app"
-    assert printed(files, **options) == ([f"{DEPLOY} --container --command {shlex.quote(command)}"] if first else [])
-    assert printed({}, container=True, command=command) == []
+def test_a_procfiles_release_gets_its_switch(own, options):
+    files = APP | own | {"app.py": FLASK, "Procfile": "release: python migrate.py\nweb: gunicorn app:app"}
+    assert printed(files, **options) == [f"{DEPLOY} --container --release"]
+    assert printed({}, container=True, release=True) == printed({}, container=True, release=False) == []
 
 
 @pytest.mark.parametrize(
