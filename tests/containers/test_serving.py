@@ -91,6 +91,17 @@ def test_a_version_that_exits_is_refused_with_its_last_lines(client, gateway, pr
     client.undeploy("exits")
 
 
+def test_a_kept_release_follows_the_procfile_and_its_failure_leaves_the_old_version(client, gateway, project):
+    (project / "Procfile").write_text("release: test -f server.py\n")
+    client.deploy("released", project, container=True, release=True)
+    (project / "Procfile").write_text("release: echo no such table; false\n")
+    with pytest.raises(idunno.ModelFailed, match="no such table"):
+        client.deploy("released", project)
+    assert requests.get(f"{gateway}/web/released/", timeout=60).ok
+    assert client.deploy("released", project, release=False).state == "deployed"
+    client.undeploy("released")
+
+
 def test_files_that_would_be_lost_are_named(cluster, client, gateway, project):
     client.deploy("writes", project, container=True)
     assert requests.get(f"{gateway}/web/writes/write", timeout=60).ok
