@@ -157,6 +157,7 @@ from idunno.scheduler.api.canary import (
     CanaryReport as CanaryReport,
     CanaryRule as CanaryRule,
 )
+from idunno.features.footprints.api import Footprint as Footprint
 from idunno.scheduler.api.processes import EndedProcess as EndedProcess, ProcessEnds as ProcessEnds
 from idunno.scheduler.api.replay import Replay as Replay
 from idunno.sdfs.core.api import (

@@ -225,6 +225,7 @@ class Cluster(_Mirror[api.Cluster]):
     undeploy = _waits(api.Cluster.undeploy)
     models = _waits(api.Cluster.models)
     model = _waits(api.Cluster.model)
+    footprints = _waits(api.Cluster.footprints)
     process_ends = _waits(api.Cluster.process_ends)
     app_url = _waits(api.Cluster.app_url)
     signature = contract = _waits(api.Cluster.signature)

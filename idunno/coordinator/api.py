@@ -299,6 +299,9 @@ class StatusResponse(msgspec.Struct, AsDataclass, frozen=True):
     # By node that has started in the last hour: the models that it has set up, but could not call.
     uncalled: dict[str, list[str]] = {}
     models_stopped: int = 0  # how many of the "undeployed" in `models` are stopped
+    # As `stored_bytes`, but shared content counts once: in all, and in models. None before 0.8.0.
+    unique_bytes: int | None = None
+    unique_model_bytes: int | None = None
 
 
 class UpgradeNode(msgspec.Struct, AsDataclass, frozen=True):

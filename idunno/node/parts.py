@@ -37,6 +37,7 @@ from idunno.features.durable.service import DurableRequests
 from idunno.features.exec.service.entry import ExecEntry
 from idunno.features.exec.service.worker import ExecWorker
 from idunno.features.execution.service import serve_parts
+from idunno.features.footprints.service import serve_footprints
 from idunno.features.gpus.service.uses import DeviceUses
 from idunno.features.life_cycle.service import serve_process_ends
 from idunno.features.locations.service.service import LocationService
@@ -305,6 +306,7 @@ class Parts:
         StopService(self.context)
         serve_parts(self.context, lambda *key: self.agent.thread_tuner.choice(*key))
         serve_process_ends(self.context, lambda model: self.agent.process_ends(model))
+        serve_footprints(self.context, lambda: self.agent.model_usage())
         self._make_datasets(stored)
         self.secret_keys = KeyRing(self.context)
         secrets = SecretService(self.context, self.secret_keys, lambda *key: self.agent.host(*key))

@@ -11,6 +11,7 @@ import urllib.request
 
 import fsspec
 import pytest
+import requests
 
 import idunno
 from idunno.base.errors import InvalidArgument, PermissionDenied
@@ -44,7 +45,14 @@ def test_layers_are_sent_once_private_and_removed(cluster, gateway, engine, tmp_
     told = []
     with idunno.connect(cluster.directory) as client, log_in(cluster, "stranger-to-layers") as stranger:
         client.deploy("layers-a", saved(engine, tmp_path, "one"))
+        before = client.status()
         client.deploy("layers-b", saved(engine, tmp_path, "two"), told=told.append)
+        after, taken = client.status(), client.footprints()["layers-b"]
+        assert after.stored_bytes["models"] - before.stored_bytes["models"] == taken.disk
+        assert 0 < after.unique_model_bytes - before.unique_model_bytes <= taken.disk - taken.disk_shared
+        assert after.unique_bytes - before.unique_bytes < taken.disk_shared
+        page = requests.get(f"{gateway}/api/models/layers-b/page", timeout=60).json()
+        assert {row["node"]: row["memory"] for row in page["processes"]} == pytest.approx(taken.memory, rel=0.1)
         assert any("sending 1 of" in line for line in told), told
         names = [row.name for row in client.ls(".idunno/models/layers-b/private/")]
         for name in names:

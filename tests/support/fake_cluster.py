@@ -19,6 +19,7 @@ from idunno.coordinator import api as coordinator
 from idunno.features.accuracy import api as accuracy
 from idunno.features.dashboard import api as dashboard
 from idunno.features.drift import api as quality
+from idunno.features.footprints.api import FOOTPRINTS, Footprints
 from idunno.features.streams import api as streams
 from idunno.features.training import api as training
 from idunno.grep import messages as grep
@@ -443,6 +444,7 @@ HANDLERS: list[tuple[Method[Any, Any], Callable[[World, Any], Any]]] = [
     (scheduler.UNDEPLOY, lambda world, call: Empty()),
     (scheduler.ROLLBACK, _rollback),
     (scheduler.VERSIONS, _model_versions),
+    (FOOTPRINTS, lambda world, call: Footprints()),
     (PROCESS_ENDS, lambda world, call: ProcessEnds()),
     (scheduler.BATCH_SIZE, lambda world, call: model(call.request.model)),
     (scheduler.SUBMIT, _submit),

@@ -167,9 +167,17 @@ def _await_status(wait_s: float) -> StatusResponse:
         time.sleep(POLL_S)
 
 
-def _stored(by_kind: dict[str, int]) -> str:
+def _stored(response: StatusResponse) -> str:
+    """Only models have a total of their own in which shared content counts once."""
+    by_kind = dict(response.stored_bytes)
+    if response.unique_model_bytes is not None:
+        by_kind["models"] = response.unique_model_bytes
     parts = ", ".join(f"{kind} {render.size(size)}" for kind, size in by_kind.items() if size)
-    return render.size(sum(by_kind.values())) + (parts and f": {parts}")
+    summed = sum(by_kind.values())
+    total = summed if response.unique_bytes is None else response.unique_bytes
+    if total < summed:
+        parts += f", less {render.size(summed - total)} of duplicates"
+    return render.size(total) + (parts and f": {parts}")
 
 
 def _status_page(response: StatusResponse) -> None:
@@ -190,7 +198,7 @@ def _status_page(response: StatusResponse) -> None:
         ("members", counts(response.members)),
         ("log", f"{response.applied} applied, {response.commit} committed"),
         ("files", f"{response.files}, {attention.copies(response)}"),
-        *([("stored", _stored(response.stored_bytes))] if response.stored_bytes else []),
+        *([("stored", _stored(response))] if response.stored_bytes else []),
         ("models", counts(models)),
         ("queue", counts(response.queue)),
         ("rates", ", ".join(f"{model} {rate:.1f}/s" for model, rate in response.rates.items()) or "none"),

@@ -13,10 +13,12 @@ from idunno.cli.common import attention, render
 from idunno.cli.common.deployed import show_deployed
 from idunno.cli.common.options import ANY, BATCH, MODEL, Count, Section, command, yes_to_losses
 from idunno.cli.common.running import agree, can_ask, ending_work, note, result, usage, work
+from idunno.features.footprints import cli as footprints
 from idunno.features.life_cycle import cli as life_cycle
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
+    from idunno.features.footprints.api import Footprint
     from idunno.scheduler.api.calls import Explanation, ModelInfo, Turns, WorkerRow
 
 NAMES_SHOWN: Final = 8
@@ -119,8 +121,9 @@ def undeploy(name: str, if_unused: bool, delete_volume: bool, dry_run: bool, yes
 @click.argument("name", type=MODEL, required=False)
 @click.option("--toml", "as_toml", is_flag=True, help="Print the signature of NAME as a model.toml.")
 def models(name: str | None, as_toml: bool) -> None:
-    """List the models with their states and workers. With NAME, show that model's signature,
-    settings, batching, canary rule, drift and accuracy, and why its last processes ended."""
+    """List the models and web apps with their states, workers, memory and disk. With NAME, show
+    its URLs, versions, signature, settings, batching, canary rule, drift and accuracy, and why its
+    last processes ended."""
     if name is not None:
         from idunno.cli.commands.signatures import show_signature
 
@@ -128,32 +131,36 @@ def models(name: str | None, as_toml: bool) -> None:
         return
     if as_toml:
         raise usage("--toml needs a model: `idunno models NAME --toml`")
-    rows, lost = work(_models)
+    rows, taken, lost = work(_models)
     columns: list[render.Column[ModelInfo]] = [
         "model",
         "version",
         ("state", life_cycle.state),
         ("workers", _serving),
+        ("memory", lambda row: footprints.memory_cell(taken.get(row.model))),
+        ("disk", lambda row: footprints.disk_cell(taken.get(row.model))),
         ("batch size", lambda row: row.batch_size or "auto"),
         "weight",
         "runtime",
         "owner",
         ("reason", life_cycle.reason),
     ]
-    spare = ("reason", "runtime", "weight", "batch size", "owner")
-    result([_model_json(row) for row in rows], lambda: render.table_of(rows, *columns, spare=spare, reason="reason"))
+    spare = ("reason", "runtime", "weight", "batch size", "owner", "disk", "memory")
+    document = [_model_json(row) | {"footprint": taken.get(row.model)} for row in rows]
+    result(document, lambda: render.table_of(rows, *columns, spare=spare, reason="reason"))
     if lost is not None:
         note("this is one node's last known state, and may be out of date")
         raise lost
 
 
-async def _models(cluster: Cluster) -> tuple[list[ModelInfo], Exception | None]:
+async def _models(cluster: Cluster) -> tuple[list[ModelInfo], dict[str, Footprint], Exception | None]:
     from idunno.cli.common.quorum import QuorumLost, with_quorum
 
     try:
-        return await with_quorum(cluster, cluster.models()), None
+        rows = await with_quorum(cluster, cluster.models())
     except QuorumLost as error:
-        return await cluster.models(own=True), error
+        return await cluster.models(own=True), {}, error
+    return rows, await footprints.known(cluster), None
 
 
 def _serving(info: ModelInfo) -> list[str]:

@@ -32,6 +32,7 @@ from idunno.features.discarded.client.words import set_lines
 from idunno.features.drift import cli as drift
 from idunno.features.execution import cli as hints
 from idunno.features.execution.api import ModelParts
+from idunno.features.footprints import cli as footprints
 from idunno.features.gpus.client import warn_of_unopened_gpus
 from idunno.features.gpus.core.findings import described
 from idunno.features.life_cycle import cli as life_cycle
@@ -97,6 +98,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         unopened: list[str] = []
         await warn_of_unopened_gpus(cluster, info, unopened.append)
         why, ended = _why_not_serving(info), await known_process_ends(cluster, info)
+        footprint = (await footprints.known(cluster, found.model)).get(found.model)
         page = [
             *_heading(found, info, why),
             *_page(found, mismatched, [*urls.links, *urls.advice], parts),
@@ -106,6 +108,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
             *fetched,
             *_processes(app),
             *hints.thread_lines(parts.threads),
+            *footprints.lines(footprint, has_volume=bool(config.volumes)),
             *life_cycle.end_lines(ended),
             *canary.lines(judged),
             *drift.lines(days),
@@ -122,7 +125,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         document |= {"discarded": sets.sets} if sets.sets else {}
         document |= urls.json_fields()
         document |= fetched_json
-        document |= life_cycle.json_fields(info) | {"process_ends": ended}
+        document |= life_cycle.json_fields(info) | {"process_ends": ended, "footprint": footprint}
         document |= {"one_process": app.one_process, "threads": parts.threads} if app else {}
         document |= {"container": _container_json(container)} if container else {}
         document |= {"parts": parts.parts, "parts_complete": parts.is_complete, "hints": hints.documents(parts.hints)}

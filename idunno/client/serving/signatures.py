@@ -18,6 +18,7 @@ from idunno.client.files.files import read_file
 from idunno.connectors.registry import scheme_of
 from idunno.features.drift.api import QUALITY, SET_REFERENCE, Drift, PutReference
 from idunno.features.execution.api import MODEL_PARTS, ModelParts
+from idunno.features.footprints.api import FOOTPRINTS, AskFootprints, Footprint
 from idunno.features.gpus.api import MODEL_DEVICES, AskDevices
 from idunno.models import vectors
 from idunno.models.batching import Mode
@@ -118,6 +119,13 @@ class Signatures(Base):
         >>> [(end.node, end.reason) for end in (await cluster.process_ends("digits")).ends]
         """
         return await self._call(PROCESS_ENDS, ByModel(model))
+
+    async def footprints(self, model: str = "") -> dict[str, Footprint]:
+        """Return the memory and disk that each model takes, or only this one. Raises NotFound.
+
+        >>> {name: one.disk for name, one in (await cluster.footprints()).items()}
+        """
+        return (await self._call(FOOTPRINTS, AskFootprints(model))).models
 
     async def app_url(self, model: str) -> str:
         """Return a web app's HTTPS URL, without a final slash. It waits for a pending certificate.

@@ -86,6 +86,8 @@ class ChildRunner:
         self._folder = ""  # the model's, as the process sees it
         self._cpu_use: CpuUse | None = None
         self._own: OwnFolder | None = None  # if its changes count
+        if channel is not None:
+            channel.memory_bytes = lambda: self.memory_bytes
 
     # -- the process -------------------------------------------------------------------------------
 

@@ -289,6 +289,7 @@ def main(seed: int, length: int) -> None:
     world = history(seed, length)
     counted = world.machine.recount()
     assert counted == world.machine.references
+    assert world.machine.references.total_bytes == sum(map(counted.size, counted))
     snapshot = snapshot_of(world.machine)
     assert snapshot_of(machine_from(snapshot)) == snapshot
     log = blake3(b"".join(world.log)).hexdigest()

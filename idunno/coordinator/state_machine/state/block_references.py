@@ -38,12 +38,15 @@ class References:
         # count << 24 | size: one small integer for each block, because there may be millions
         self._counts: dict[BlockId, int] = {}
         self._freed: dict[BlockId, None] = {}
+        self.total_bytes = 0  # each block counts once
         # How often files of jobs and private files reference the block.
         self._private: dict[BlockId, dict[Audience, int]] = {}
 
     def add(self, blocks: Iterable[Block], private_to: Audience | None = None) -> None:
         """Count a reference to these blocks. `private_to`: None if everybody may read them."""
         for block in blocks:
+            if block.block not in self._counts:
+                self.total_bytes += block.size & _SIZE_MASK
             self._counts[block.block] = self._counts.get(block.block, block.size & _SIZE_MASK) + (1 << _SIZE_BITS)
             if private_to is not None:
                 owners = self._private.setdefault(block.block, {})
@@ -58,6 +61,7 @@ class References:
                 self._counts[block.block] = left
             else:
                 del self._counts[block.block]
+                self.total_bytes -= left
                 self._freed[block.block] = None
 
     def add_version(self, record: ModelRecord) -> None:

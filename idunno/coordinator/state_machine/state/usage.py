@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import dataclass, field
 
-from idunno.coordinator.state_machine.schema.names import MODELS, SYSTEM, job_of
-from idunno.coordinator.state_machine.schema.records import VersionRecord
+from idunno.base.ids import BlockId
+from idunno.coordinator.state_machine.schema.names import MODELS, SYSTEM, job_of, model_of
+from idunno.coordinator.state_machine.schema.records import Block, VersionRecord
 
 
 class Usage:
@@ -13,6 +15,8 @@ class Usage:
 
     def __init__(self) -> None:
         self.by_kind = {"files": 0, "jobs": 0, "models": 0, "other": 0}
+        self.small_bytes = 0  # of the files that have no stored block
+        self.models = ModelBytes()
         self._by_job: dict[str, int] = {}
 
     def of_job(self, job: str) -> int:
@@ -20,14 +24,67 @@ class Usage:
 
     def count(self, name: str, versions: Iterable[VersionRecord], sign: int) -> None:
         """Add these versions of a file (1), or take them out (-1)."""
-        size = 0
+        size, model = 0, model_of(name) if name.startswith(MODELS) else None
         for record in versions:
             size += sign * record.size
+            if record.small:
+                self.small_bytes += sign * record.size
+            if model is not None:
+                self.models.count(model, record, sign)
         if not name.startswith(SYSTEM):
             self.by_kind["files"] += size
         elif (job := job_of(name)) is None:
             self.by_kind["models" if name.startswith(MODELS) else "other"] += size
         else:
             self.by_kind["jobs"] += size
-            if left := self._by_job.pop(job, 0) + size:
-                self._by_job[job] = left
+            _add_to(self._by_job, job, size)
+
+
+@dataclass(slots=True)
+class ModelBytes:
+    """The bytes of models' files. A block counts once, since images share most of their layers."""
+
+    total: int = 0
+    _by_model: dict[str, int] = field(default_factory=dict)
+    _shared: dict[str, int] = field(default_factory=dict)
+    _holders: dict[BlockId, dict[str, int]] = field(default_factory=dict)  # each model's references
+
+    def bytes_of(self, model: str) -> int:
+        return self._by_model.get(model, 0)
+
+    def shared_bytes_of(self, model: str) -> int:
+        """The part that other models have too."""
+        return self._shared.get(model, 0)
+
+    def count(self, model: str, record: VersionRecord, sign: int) -> None:
+        """Add a version of one of its files (1), or take it out (-1)."""
+        if record.small:  # each is in the log
+            self.total += sign * record.size
+            _add_to(self._by_model, model, sign * record.size)
+            return
+        for block in record.blocks:
+            holders = self._holders.setdefault(block.block, {})
+            was_holder = model in holders
+            _add_to(holders, model, sign)
+            if was_holder != (model in holders):
+                self._count_holder(model, block, sign)
+
+    def _count_holder(self, model: str, block: Block, sign: int) -> None:
+        """The model has got its first reference to the block, or lost its last."""
+        size, holders = sign * block.size, self._holders[block.block]
+        others = len(holders) - (model in holders)
+        _add_to(self._by_model, model, size)
+        if others:
+            _add_to(self._shared, model, size)
+        else:
+            self.total += size
+        if others == 1:
+            _add_to(self._shared, next(one for one in holders if one != model), size)
+        if not holders:
+            del self._holders[block.block]
+
+
+def _add_to(totals: dict[str, int], key: str, amount: int) -> None:
+    """A total of zero has no entry."""
+    if left := totals.pop(key, 0) + amount:
+        totals[key] = left

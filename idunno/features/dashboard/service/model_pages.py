@@ -27,7 +27,6 @@ from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.calls import ByModel
 from idunno.wire.calls import Call, Method, Role
 from idunno.worker.core.sickness import in_words
-from idunno.worker.hosting.channels import allocated_bytes
 from idunno.worker.hosting.loads import ModelUsage
 
 TIMEOUT_S: Final = 1.0
@@ -89,7 +88,7 @@ class ModelPages:
                     version=channel.version,
                     pid=channel.pid,
                     age=round(asyncio.get_running_loop().time() - channel.loaded_s),
-                    memory=allocated_bytes(channel.pid),
+                    memory=channel.memory_bytes(),
                     symptom=in_words(symptoms[0], health_path) if symptoms else "",
                 )
 

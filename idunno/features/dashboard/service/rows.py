@@ -153,6 +153,8 @@ class Rows:
                     error_rate=online.faults / max(1, online.requests - online.rejected) if online else None,
                     rejected=online.rejected if online else 0,
                     memory=memory.get(model),
+                    disk=machine.namespace.usage.models.bytes_of(model),
+                    disk_shared=machine.namespace.usage.models.shared_bytes_of(model),
                     restarts=restarts[model],
                     problems=shortened(issues[model]) if model in issues else [],
                     rollback_to=target if target > 0 and machine.registry.version(model, target) else 0,

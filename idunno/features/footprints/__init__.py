@@ -1,0 +1,1 @@
+"""What each deployment takes of memory and disk."""
