@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import click
 
-from idunno.cli.common.options import Command, Group, Section
+from idunno.cli.common.options import Command, Group, Section, as_name
 
 NAME_WIDTH: Final = 14
 CELL_WIDTH: Final = 38
@@ -16,13 +16,21 @@ INDENT: Final = 2
 """In characters. Two commands then take 78, which is the width that click uses of a terminal."""
 COMMON: Final = "Options: --json, --cluster WHERE, --timeout SECONDS, --help, --version."
 GUESSES: Final = {
-    "serve load create add register": ("deploy",),
+    "serve load create add register launch": ("deploy",),
+    "apps deployments services sites": ("models",),
+    "env vars settings scale hosts": ("config",),
+    "secrets": ("secret", "config"),
+    "volumes": ("volume",),
+    "domains certs": ("domain", "config"),
+    "revert undo": ("rollback",),
+    "tail log": ("logs",),
+    "stats df du": ("models", "status", "top"),
     "pull": ("deploy", "get"),
     "list ps": ("models", "jobs", "members", "ls"),
     "run": ("predict", "infer", "node"),
     "generate invoke call query": ("predict",),
     "batch score submit": ("infer", "predict"),
-    "rm del": ("undeploy", "delete", "forget", "remove"),
+    "rm del destroy": ("undeploy", "delete", "forget", "remove"),
     "unload": ("stop", "undeploy"),
     "server": ("up", "deploy", "node"),
     "kill": ("stop", "down", "undeploy", "cancel"),
@@ -35,17 +43,30 @@ GUESSES: Final = {
     "ui": ("dashboard",),
 }
 """Commands of similar tools, and the commands that do their work here."""
+IN_PAGE: Final = {"open url urls browse": "URLs", "releases history revisions": "versions"}
+"""Commands of similar tools, and the part of `idunno models NAME` that they would show."""
 
 
 class Root(Group):
     """The group of all commands."""
 
     def resolve_command(self, ctx: click.Context, args: list[str]) -> tuple[Any, Any, list[str]]:
-        for words, names in GUESSES.items():
-            if args[0] in words.split() and args[0] not in self.commands and not ctx.resilient_parsing:
-                meant = " or ".join(f"`{name}` ({self.commands[name].short_help})" for name in names)
-                ctx.fail(f"No such command {args[0]!r}: try {meant}")
+        if args[0] not in self.commands and not ctx.resilient_parsing and (advice := self._advice(*args)):
+            ctx.fail(f"No such command {args[0]!r}: {advice}")
         return super().resolve_command(ctx, args)
+
+    def _advice(self, guess: str, following: str = "", *_: str) -> str:
+        """What to run in place of another tool's command; "" if it is none."""
+        if guess == "help":
+            asked = f"idunno {following} --help" if following in self.commands else "idunno COMMAND --help"
+            return f"try `{asked}`, or `idunno docs` for the manual"
+        guess = guess.partition(":")[0]  # as in Heroku's `config:set`
+        for words, part in IN_PAGE.items():
+            if guess in words.split():
+                return f"`idunno models {as_name(following)}` shows the {part} of an app or model"
+        names = next((names for words, names in GUESSES.items() if guess in words.split()), ())
+        meant = " or ".join(f"`{name}` ({self.commands[name].short_help})" for name in names)
+        return meant and f"try {meant}"
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         self.format_commands(ctx, formatter)

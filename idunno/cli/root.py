@@ -53,7 +53,7 @@ from idunno.features.volumes import cli as volumes
 @click.version_option(__version__, prog_name="idunno")
 @click.pass_context
 def cli(ctx: click.Context) -> None:
-    """A cluster that serves machine-learning models. `idunno` alone opens a shell."""
+    """A cluster that serves ML models and web apps. `idunno` alone opens a shell."""
     if ctx.invoked_subcommand is not None:
         return
     if sys.stdin.isatty() and sys.stdout.isatty():

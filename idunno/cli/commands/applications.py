@@ -51,6 +51,8 @@ def app_ls() -> None:
     cells = [(one.name, _stages(one), _settings(one), one.owner, one.reason) for one in rows]
     columns = ["name", "stages", "settings", "owner", "reason"]
     result(rows, lambda: render.table(columns, cells, spare=("reason", "settings", "owner"), reason="reason"))
+    if not rows:
+        note("there is no pipeline or traffic split; `idunno models` lists web apps and models")
 
 
 @app.command("show", example="idunno app show reader")

@@ -134,7 +134,7 @@ def run_printed(words: list[str], typed: Mapping[str, Any]) -> None:
     run_for_deploy(words, typed, config=config)
 
 
-@command("deploy", section=Section.EVERYDAY, brief="serve a model", example=_EXAMPLES, headings=_HEADINGS)
+@command("deploy", section=Section.EVERYDAY, brief="serve a model or app", example=_EXAMPLES, headings=_HEADINGS)
 @click.argument("name", type=MODEL)
 @click.argument("path", type=LOCAL)
 @click.argument("arguments", nargs=-1, callback=_after_separator, metavar="[-- ARGUMENT...]")

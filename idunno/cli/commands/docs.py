@@ -16,14 +16,15 @@ from idunno.cli.common.running import result
 FOLDERS: Final = ("", "getting-started", "guides", "integrations", "concepts", "reference", "internals")
 """In reading order. A short page name means the first page with that name."""
 WIDTH_MAX: Final = 120
+PAGES_SUGGESTED: Final = 3
 
 
 @command("docs", section=Section.TOOLS, brief="read the manual", example="idunno docs first-model")
 @click.argument("page", type=TEXT, required=False)
 def docs(page: str | None) -> None:
     """List the pages of the manual, or show PAGE. PAGE is a full name such as guides/upgrade, or
-    just its last part. The name of a former page shows the section that took it over. A pipe gets
-    plain Markdown."""
+    just its last part. The name of a former page shows the section that took it over. For another
+    word, it names the pages that cover it. A pipe gets plain Markdown."""
     known = pages()
     if page is None:
         rows = [{"page": name, "title": _title(path)} for name, path in known.items()]
@@ -60,7 +61,7 @@ def locate(wanted: str, known: dict[str, Path]) -> str:
     moved: dict[str, str] = tomllib.loads(known["index"].with_name("moved.toml").read_text("utf-8"))
     # A former page keeps its folder's rank, so that its short name keeps its meaning.
     names = sorted([*known, *moved], key=lambda name: FOLDERS.index(name.split("/")[0]) if "/" in name else 0)
-    name = _find_page(wanted, names)
+    name = _find_page(wanted, names, known)
     return moved.get(name, name)
 
 
@@ -78,7 +79,7 @@ def anchor_of(heading: str) -> str:
     return re.sub(r"[ -]+", "-", re.sub(r"[^\w -]", "", heading.lower()))
 
 
-def _find_page(wanted: str, names: list[str]) -> str:
+def _find_page(wanted: str, names: list[str], known: dict[str, Path]) -> str:
     """The full name of a page. `wanted` may also be a link from another page. Raises NotFound."""
     import difflib
 
@@ -90,7 +91,20 @@ def _find_page(wanted: str, names: list[str]) -> str:
     close = [short[one] for one in difflib.get_close_matches(key.rpartition("/")[2], short, cutoff=0.7)]
     near = list(dict.fromkeys([*close, *(name for name in names if key in name)]))[:5]
     hint = f"did you mean {', '.join(near)}? " if near else ""
+    if about := _pages_about(key, known):
+        hint += f"read about it in {', '.join(f'`idunno docs {name}`' for name in about)}; "
     raise NotFound(f"the manual has no page {wanted[:80]!r}: {hint}`idunno docs` lists all pages")
+
+
+def _pages_about(word: str, known: dict[str, Path]) -> list[str]:
+    """The users' pages that have the word: first those with it in a heading, then by how often."""
+    pattern, ranks = rf"(?i)\b{re.escape(word)}s?\b", {}
+    for name, path in known.items() if word else ():
+        if path.suffix == ".md" and not name.startswith("internals/") and name != "guides/upgrade":
+            lines = [line for line in path.read_text("utf-8").splitlines() if re.search(pattern, line)]
+            if lines:
+                ranks[name] = any(re.match(r"##+ ", line) for line in lines), len(lines)
+    return sorted(ranks, key=ranks.__getitem__, reverse=True)[:PAGES_SUGGESTED]
 
 
 def _title(path: Path) -> str:

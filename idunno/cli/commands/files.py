@@ -13,7 +13,7 @@ from idunno.base.errors import Conflict, InvalidArgument, NotFound
 from idunno.base.malloc import give_back_large_blocks
 from idunno.base.os_errors import naming
 from idunno.cli.common import render
-from idunno.cli.common.options import FILE, LOCAL, NODE, PREFIX, Count, Moment, Section, command, settings
+from idunno.cli.common.options import FILE, LOCAL, NODE, PREFIX, Count, Moment, Section, as_name, command, settings
 from idunno.cli.common.running import agree, can_ask, note, protect_inputs, result, seconds_since, usage, work
 
 if TYPE_CHECKING:
@@ -283,7 +283,10 @@ def versions(name: str) -> None:
     This is not for models. `idunno models NAME` lists a model's versions, and `idunno --version`
     shows idunno's release.
     """
-    rows = work(lambda cluster: cluster.versions(name))
+    try:
+        rows = work(lambda cluster: cluster.versions(name))
+    except NotFound as error:
+        raise NotFound(f"{error}, or for the versions of an app or model `idunno models {as_name(name)}`") from None
     result(rows, lambda: render.table_of(rows, "version", "size", "created", "replicas", "owner"))
 
 

@@ -12,7 +12,7 @@ import click
 from idunno.base.errors import Conflict, IdunnoError
 from idunno.base.text import some_of
 from idunno.cli.common import attention, render
-from idunno.cli.common.options import NODE, Section, Until, command, settings
+from idunno.cli.common.options import FOR_ONE, NODE, Section, Until, command, settings
 from idunno.cli.common.places import full_path, named_cluster
 from idunno.cli.common.running import agree, can_ask, ending_work, note, result, usage, work
 
@@ -117,7 +117,7 @@ def _holders(gpu: GpuInfo) -> list[str]:
     return [*reserved, *(f"{model} (loaded)" for model in gpu.loaded)]
 
 
-@command("status", section=Section.EVERYDAY, brief="show cluster health", example="idunno status")
+@command("status", section=Section.EVERYDAY, brief="show cluster health", example="idunno status", if_named=FOR_ONE)
 @click.option("--check", is_flag=True, help="Exit with 1 on an urgent problem, or until nodes and models are ready.")
 @click.option(
     "--wait",

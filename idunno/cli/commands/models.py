@@ -24,12 +24,12 @@ if TYPE_CHECKING:
 NAMES_SHOWN: Final = 8
 
 
-@command("rollback", section=Section.MODELS, brief="go back one version", example="idunno rollback digits")
+@command("rollback", section=Section.EVERYDAY, brief="go back one version", example="idunno rollback digits")
 @click.argument("name", type=MODEL)
 @click.option("--to", type=Count(min=1), metavar="V", help="The version to serve. [default: the previous one]")
 @yes_to_losses
 def rollback(name: str, to: int | None, yes: bool) -> None:
-    """Serve the previous version of the model NAME again, or abort its rollout.
+    """Serve the previous version of the model or web app NAME again, or abort its rollout.
 
     A second rollback goes further back. `idunno models NAME` lists the versions.
     """
@@ -74,7 +74,9 @@ def start(name: str | None) -> None:
     To start a local cluster, run `idunno up`.
     """
     if name is None:
-        raise usage("`start` needs the NAME of a model: try `up` (start a local cluster) or `deploy` (serve a model)")
+        raise usage(
+            "`start` needs the NAME of a model: try `up` (start a local cluster) or `deploy` (serve a model or app)"
+        )
     info = work(lambda cluster: cluster.start(name))
     result(info, f"{name} version {info.version} serves")
 
@@ -117,7 +119,7 @@ def undeploy(name: str, if_unused: bool, delete_volume: bool, dry_run: bool, yes
     result(removal, f"{name} undeployed")
 
 
-@command("models", section=Section.EVERYDAY, brief="list or show models", example="idunno models digits")
+@command("models", section=Section.EVERYDAY, brief="show models and apps", example="idunno models digits")
 @click.argument("name", type=MODEL, required=False)
 @click.option("--toml", "as_toml", is_flag=True, help="Print the signature of NAME as a model.toml.")
 def models(name: str | None, as_toml: bool) -> None:

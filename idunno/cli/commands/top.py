@@ -5,11 +5,11 @@ import sys
 
 import click
 
-from idunno.cli.common.options import Section, command, settings
+from idunno.cli.common.options import FOR_ONE, Section, command, settings
 from idunno.cli.common.running import result, work
 
 
-@command("top", section=Section.CLUSTER, brief="watch the cluster live", example="idunno top")
+@command("top", section=Section.CLUSTER, brief="watch the cluster live", example="idunno top", if_named=FOR_ONE)
 @click.option(
     "--every",
     type=click.IntRange(1, 3600),

@@ -8,6 +8,7 @@
 from __future__ import annotations
 
 import os
+import re
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -270,6 +271,10 @@ def _common() -> list[click.Parameter]:
 
 DATASET_HELP: Final = "Dataset: "
 """The beginning of the help of each option that only dataset jobs have."""
+FOR_ONE: Final = (
+    "`idunno models {name}` shows one app or model, with its URLs, and `idunno explain {name}` why it waits"
+)
+"""The `if_named` of the commands that show the whole cluster."""
 _OF_DATASETS: Final = "Options of dataset jobs"
 
 
@@ -277,17 +282,23 @@ class Section(Enum):
     """The sections of `idunno --help`, in order."""
 
     EVERYDAY = "Everyday commands"
-    MODELS = "Models"
+    MODELS = "Models and web apps"
     JOBS = "Jobs, datasets and streams"
     CLUSTER = "Clusters and nodes"
     FILES = "Files"
     TOOLS = "Logs and tools"
 
 
+def as_name(word: str) -> str:
+    """For a suggested command: the user's word if it may be a deployment's name, or else NAME."""
+    return word if re.fullmatch(r"\w[\w.-]{0,63}", word, re.ASCII) else "NAME"
+
+
 class Command(click.Command):
     """A command or group with an example and the common options. A top-level one also has a
     `section` and a `brief` for `idunno --help`. `example` may have several lines. `headings` has
-    the flags that its help lists under each heading."""
+    the flags that its help lists under each heading. `if_named`, for a command without arguments,
+    says what to run for one deployment, with `{name}` for that."""
 
     def __init__(
         self,
@@ -297,8 +308,10 @@ class Command(click.Command):
         section: Section | None = None,
         brief: str = "",
         headings: Mapping[str, Sequence[str]] | None = None,
+        if_named: str = "",
         **attributes: Any,
     ) -> None:
+        self._if_named = if_named
         self.examples, self.section, self.headings = example.splitlines(), section, headings or {}
         title = "Examples:" if len(self.examples) > 1 else "Example:"
         epilog = "\n  ".join([f"\b\n{title}", *self.examples])
@@ -308,7 +321,11 @@ class Command(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Click drops the `--`, so note where it was."""
         ctx.meta[_AFTER_SEPARATOR] = len(args) - args.index("--") - 1 if "--" in args else 0
-        return super().parse_args(ctx, args)
+        ctx.allow_extra_args |= bool(self._if_named)
+        extra = super().parse_args(ctx, args)
+        if extra and self._if_named and not ctx.resilient_parsing:
+            ctx.fail(f"`{self.name}` takes no argument: {self._if_named.format(name=as_name(extra[0]))}")
+        return extra
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the options under their headings."""

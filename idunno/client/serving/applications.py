@@ -100,7 +100,8 @@ class Applications(Base):
         found = await self.applications(name) if name else []
         if not found:
             raise NotFound(
-                f"there is no application {name[:80]!r}, and no rollout of such a model; see `idunno app ls`"
+                f"there is no application {name[:80]!r}, and no rollout of such a model; see `idunno app ls`, or "
+                "for web apps `idunno models`"
             )
         return found[0]
 

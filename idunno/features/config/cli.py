@@ -46,7 +46,10 @@ class _Changes(TypedDict, total=False):
 
 
 @command(
-    "config", section=Section.MODELS, brief="persistent settings", example="idunno config churn --env THRESHOLD=0.2"
+    "config",
+    section=Section.EVERYDAY,
+    brief="variables and settings",
+    example="idunno config churn --env THRESHOLD=0.2",
 )
 @click.argument("model", type=TEXT, metavar="NAME")
 @repeated(

@@ -8,13 +8,15 @@ import click
 
 from idunno.base.errors import IdunnoError
 from idunno.cli.common import running
-from idunno.cli.common.options import Section, command
+from idunno.cli.common.options import FOR_ONE, Section, command
 from idunno.cli.common.running import note, result, work
 
 LINK_S: Final = 5.0
 
 
-@command("dashboard", section=Section.CLUSTER, brief="get a dashboard link", example="idunno dashboard")
+@command(
+    "dashboard", section=Section.CLUSTER, brief="get a dashboard link", example="idunno dashboard", if_named=FOR_ONE
+)
 @click.option("--sign-out", is_flag=True, help="Invalidate all links and sign out all users (admins only).")
 def dashboard(sign_out: bool) -> None:
     """Print a link to the dashboard. It is valid for an hour, and signs a browser in as you for a

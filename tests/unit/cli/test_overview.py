@@ -1,9 +1,11 @@
 # `idunno --help`: all commands, on one screen.
 from __future__ import annotations
 
+import re
+
 import pytest
 
-from idunno.cli.overview import CELL_WIDTH, GUESSES, NAME_WIDTH
+from idunno.cli.overview import CELL_WIDTH, GUESSES, IN_PAGE, NAME_WIDTH
 from idunno.cli.root import cli
 from tests.unit.cli.support import Terminal
 
@@ -19,11 +21,13 @@ def test_every_command_declares_a_section_and_a_brief_that_fits() -> None:
 
 def test_everyday_commands_come_first(idunno: Terminal) -> None:
     lines = idunno.ok("--help").out.splitlines()
-    first = next(at for at, line in enumerate(lines) if line.endswith(":"))
-    assert {"up", "try", "deploy", "predict", "infer"} <= set(" ".join(lines[first + 1 : first + 5]).split())
+    first, second, *_ = (at for at, line in enumerate(lines) if line.endswith(":"))
+    assert {"up", "try", "deploy", "predict", "infer", "config", "rollback"} <= {
+        cell for line in lines[first + 1 : second] for cell in re.split(" {2,}", line)
+    }
 
 
-@pytest.mark.parametrize(("columns", "lines"), [(80, 58), (200, 58), (50, 101)])
+@pytest.mark.parametrize(("columns", "lines"), [(80, 59), (200, 59), (50, 102)])
 def test_the_overview_fits_a_terminal_and_cuts_nothing(
     idunno: Terminal, monkeypatch: pytest.MonkeyPatch, columns: int, lines: int
 ) -> None:
@@ -49,6 +53,10 @@ def test_commands_below_a_command_are_told_in_whole_sentences(idunno: Terminal) 
         ("pull", "deploy"),
         ("list", "models"),
         ("ps", "jobs"),
+        ("ps", "models"),
+        ("apps", "models"),
+        ("apps:info", "models"),
+        ("env", "config"),
         ("run", "predict"),
         ("rm", "undeploy"),
         ("kill", "down"),
@@ -62,6 +70,28 @@ def test_a_command_of_another_tool_points_to_ours(idunno: Terminal, guess: str, 
         assert f"`{meant}` ({BRIEFS[meant]})" in outcome.error
 
 
+@pytest.mark.parametrize(
+    ("line", "meant"),
+    [
+        ("help", "idunno --help"),
+        ("help deploy", "idunno deploy --help"),
+        ("open", "idunno models NAME"),
+        ("open api", "idunno models api"),
+        ("releases --app api", "idunno models NAME"),
+        ("status api", "idunno models api"),
+        ("status --check api", "idunno models api"),
+        ("versions api", "idunno models api"),
+        ("top api", "idunno models api"),
+        ("dashboard api", "idunno models api"),
+        ("docs django", "idunno docs reference/containers"),
+        ("app ls", "idunno models"),
+        ("app show api", "idunno models"),
+    ],
+)
+def test_a_guess_about_an_app_names_the_command_to_run(idunno: Terminal, line: str, meant: str) -> None:
+    assert f"`{meant}`" in idunno(*line.split()).err
+
+
 @pytest.mark.parametrize(("command", "meant"), [("stop", "down"), ("start", "up")])
 def test_stop_and_start_without_a_name_point_to_the_commands_for_a_cluster(idunno, command, meant) -> None:
     outcome = idunno(command)
@@ -70,6 +100,7 @@ def test_stop_and_start_without_a_name_point_to_the_commands_for_a_cluster(idunn
 
 
 def test_guesses_are_not_commands_and_point_to_commands() -> None:
+    assert not cli.commands.keys() & " ".join(IN_PAGE).split()
     for words, names in GUESSES.items():
         assert not cli.commands.keys() & words.split()
         assert cli.commands.keys() >= set(names)
