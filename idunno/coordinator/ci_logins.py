@@ -59,6 +59,6 @@ def notes(machine: ClusterStateMachine, request: NewCiLogin) -> Iterator[str]:
             yield f"to let CI deploy {model} as a container, run `idunno config {model} --allow-images`"
         if serving and deployer_of(serving) != user and (lost := flags_to_keep(serving.access, config)):
             yield (
-                f"a deploy by CI would lose secrets or ports of {deployer_of(serving)}, who keeps them with "
-                f"`idunno config {model} {lost}`"
+                f"{model} has secrets or ports that only the deploys of {deployer_of(serving)} give it. So that a "
+                f"deploy by CI has them too, {deployer_of(serving)} must run `idunno config {model} {lost}`"
             )

@@ -259,6 +259,27 @@ def _heading(found: ModelSignature, info: ModelInfo, why: str) -> Iterator[str]:
     yield from life_cycle.sleep_lines(info)
 
 
+def _batching(found: ModelSignature) -> Iterator[str]:
+    if found.kind == WEB:  # its policy is about the runner's calls, which the app does not see
+        yield "  none: the app gets one HTTP request for each request, and for each row of a job"
+        return
+    policy = found.batching
+    modes = {
+        Mode.ALONE: "rows run one at a time",
+        Mode.UNDECIDED: "the first real rows decide whether rows are batched",
+    }
+    why = "" if policy.is_batched and policy.is_untried else policy.explanation
+    yield f"  {modes.get(policy.mode, 'rows are batched')}{why and f': {why}'}"
+    if policy.mode is Mode.MISSING_ALONE:
+        yield f"  {policy.note}"
+    if policy.whole and policy.mode is not Mode.TOGETHER:
+        yield "  that is for jobs: each request is one call"
+    elif could_merge(found):
+        yield f"  each request gets a call of its own; {HOW_TO_MERGE}"
+    elif policy.is_batched and policy.merged:
+        yield "  different requests may share a call"
+
+
 def _page(found: ModelSignature, mismatched: list[str], urls: list[str], parts: ModelParts | None) -> Iterator[str]:
     """`mismatched`: the workers that have turned off the model's compiled form."""
     if others := [str(version) for version in found.versions if version != found.version]:
@@ -295,20 +316,7 @@ def _page(found: ModelSignature, mismatched: list[str], urls: list[str], parts: 
             yield "  contributions bool = false"
     yield "batching"
     policy = found.batching
-    modes = {
-        Mode.ALONE: "rows run one at a time",
-        Mode.UNDECIDED: "the first real rows decide whether rows run together",
-    }
-    why = "" if policy.is_batched and policy.is_untried else policy.explanation
-    yield f"  {modes.get(policy.mode, 'rows run together')}{why and f': {why}'}"
-    if policy.mode is Mode.MISSING_ALONE:
-        yield f"  {policy.note}"
-    if policy.whole and policy.mode is not Mode.TOGETHER:
-        yield "  that is for jobs: each request is one call"
-    elif could_merge(found):
-        yield f"  each request gets a call of its own; {HOW_TO_MERGE}"
-    elif policy.is_batched and policy.merged:
-        yield "  different requests may share a call"
+    yield from _batching(found)
     yield f"  {'each step of a row' if found.stepwise else 'a call'} may take {call_timeout_s(found):g} s"
     if policy.size:
         yield f"  a call takes exactly {render.counted(policy.size, 'row')}"

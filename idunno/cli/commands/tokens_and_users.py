@@ -255,7 +255,10 @@ def users_revoke(name: str, keep_name: bool, yes: bool) -> None:
     if done.owns and (done.owns.models or done.owns.applications or done.owns.schedules or done.owns.files):
         note(f"`idunno owner transfer --all-of {name} --to USER` hands that over")
     if not done.released and not is_repeatable:
-        note("the same command would now release it; with --keep-name it is safe to repeat")
+        note(
+            f"revoking {name} a second time frees the name, and whoever logs in under it next owns all that; "
+            "in a script, add --keep-name to prevent that"
+        )
     tokens = work(lambda cluster: cluster.tokens())
     if hold := [row.id for row in tokens if row.state == "valid" and row.role != "node" and not row.user]:
         under = "this or another name" if done.released else "another name"

@@ -58,7 +58,12 @@ class _Changes(TypedDict, total=False):
     metavar="NAME=VALUE",
     help="An environment variable, which every user can read. May be repeated.",
 )
-@repeated("--secret", "secrets", metavar="NAME", help="Give the name a copy of this secret of yours. May be repeated.")
+@repeated(
+    "--secret",
+    "secrets",
+    metavar="NAME",
+    help="Pass your secret NAME (see `idunno secret set`) as an environment variable. May be repeated.",
+)
 @click.option("--env-file", type=LOCAL, metavar="FILE", help="Set the variables of this .env file, as secrets.")
 @click.option(
     "--network",

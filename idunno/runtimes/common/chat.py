@@ -46,7 +46,7 @@ def chat_predictor(handlers: Mapping[str, Handler], *, concurrency: int, executi
         partial(_generate, handlers, is_stream=False),
         "values",
         [INPUT],
-        independent="each row is a request of its own",
+        independent="each row is sent separately, so none affects another",
         parameters=PARAMETERS,
         schema=COLUMNS,
         execution=execution,
