@@ -13,7 +13,6 @@ from idunno.cli.common import attention, render
 from idunno.cli.common.deployed import show_deployed
 from idunno.cli.common.options import ANY, BATCH, MODEL, Count, Section, command, yes_to_losses
 from idunno.cli.common.running import agree, can_ask, ending_work, note, result, usage, work
-from idunno.features.footprints import cli as footprints
 from idunno.features.life_cycle import cli as life_cycle
 
 if TYPE_CHECKING:
@@ -133,6 +132,8 @@ def models(name: str | None, as_toml: bool) -> None:
         return
     if as_toml:
         raise usage("--toml needs a model: `idunno models NAME --toml`")
+    from idunno.features.footprints import cli as footprints  # it would slow other commands
+
     rows, taken, lost = work(_models)
     columns: list[render.Column[ModelInfo]] = [
         "model",
@@ -157,6 +158,7 @@ def models(name: str | None, as_toml: bool) -> None:
 
 async def _models(cluster: Cluster) -> tuple[list[ModelInfo], dict[str, Footprint], Exception | None]:
     from idunno.cli.common.quorum import QuorumLost, with_quorum
+    from idunno.features.footprints import cli as footprints
 
     try:
         rows = await with_quorum(cluster, cluster.models())

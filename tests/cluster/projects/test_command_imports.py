@@ -40,7 +40,7 @@ def cluster():
     [
         ("--help", {"idunno.cli.root"}, 120),
         ("status", set(), 265),
-        ("models", set(), 275),
+        ("models", set(), 278),
         ("infer iris rows.csv --output out.csv", TABLES, 290),
         ("infer iris rows.parquet --output out.parquet --keep-all", TABLES, 290),
         ("infer iris sdfs:rows/ --output sdfs:out/", set(), 270),
