@@ -33,6 +33,7 @@ nav:
       - guides/datasets.md
       - guides/new-versions.md
       - guides/production.md
+      - guides/operate.md
       - guides/access.md
       - guides/operations.md
       - guides/monitoring.md

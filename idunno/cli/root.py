@@ -62,7 +62,13 @@ def cli(ctx: click.Context) -> None:
     ctx.exit(USAGE)
 
 
-@command("shell", section=Section.TOOLS, brief="interactive shell", example="idunno shell < script")
+@command(
+    "shell",
+    section=Section.TOOLS,
+    brief="interactive shell",
+    example="idunno shell < script",
+    if_named="`idunno exec {name} -- sh` opens a shell in an app's container",
+)
 @click.option("--keep-going", is_flag=True, help="In a script, continue after a line fails.")
 @click.pass_context
 def shell(ctx: click.Context, keep_going: bool) -> None:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 @command(
     "exec",
     section=Section.EVERYDAY,
-    brief="run a command in an app's container",
+    brief="run commands in an app",
     example="idunno exec api -- python manage.py createsuperuser\n"
     "idunno exec api -- sh\n"
     "idunno exec rag -- python ingest.py - < documents.jsonl",

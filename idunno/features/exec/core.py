@@ -69,6 +69,15 @@ def check_caller(machine: ClusterStateMachine, caller: Actor, container: Contain
         raise PermissionDenied(f"you may not run a command in version {version.version} of {version.model}: {why}")
 
 
+def logins_of(machine: ClusterStateMachine, name: str, *, with_ci_values: bool) -> set[bytes]:
+    """The fingerprints that are valid for this user, and for no later one of the same name. The
+    revocation of a value for CI closes its connections, so only a detached command needs those."""
+    if (user := machine.roster.user(name)) is None:
+        return set()
+    tokens = machine.roster.tokens() if user.is_ci and with_ci_values else []
+    return {user.fingerprint, *(one.secret_hash for one in tokens if one.user == name and not one.revoked)}
+
+
 def _check_owner(machine: ClusterStateMachine, actor: Actor, model: str) -> None:
     if actor.key or actor.role is Role.NODE:
         raise PermissionDenied("only a user's or an admin's login may run a command, and no HTTP key: log in")

@@ -40,6 +40,15 @@ def test_a_co_owner_needs_allowed_images_and_loses_its_commands_with_its_right(n
             assert isinstance(command.exception(30), Unconfirmed)
             until(lambda: not app.sleepers(), "the end of both")
 
+    login = cluster.command("token", "new", "--ci", "ci", "--model", app.name).strip()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("IDUNNO_LOGIN", login)
+        cluster.command("exec", "--detach", app.name, "sleep", "999", where=f"127.0.0.1:{cluster.port}")
+    assert app.sleepers() == 1
+    [value] = [one for one in cluster.json("token", "ls") if one.get("ci")]
+    cluster.command("token", "revoke", value["id"])
+    until(lambda: not app.sleepers(), "its end")
+
     app.admin.set_secret("ADMINS", "only the admin's")
     app.admin.deploy(app.name, app.image, port=8080, secrets=["ADMINS"])
     with log_in(cluster, "bob") as bob:

@@ -22,7 +22,7 @@ def test_every_command_declares_a_section_and_a_brief_that_fits() -> None:
 def test_everyday_commands_come_first(idunno: Terminal) -> None:
     lines = idunno.ok("--help").out.splitlines()
     first, second, *_ = (at for at, line in enumerate(lines) if line.endswith(":"))
-    assert {"up", "try", "deploy", "predict", "infer", "config", "rollback"} <= {
+    assert {"up", "try", "deploy", "predict", "infer", "config", "rollback", "exec"} <= {
         cell for line in lines[first + 1 : second] for cell in re.split(" {2,}", line)
     }
 
@@ -57,6 +57,8 @@ def test_commands_below_a_command_are_told_in_whole_sentences(idunno: Terminal) 
         ("apps", "models"),
         ("apps:info", "models"),
         ("env", "config"),
+        ("ssh", "exec"),
+        ("run", "exec"),
         ("run", "predict"),
         ("rm", "undeploy"),
         ("kill", "down"),
@@ -81,6 +83,7 @@ def test_a_command_of_another_tool_points_to_ours(idunno: Terminal, guess: str, 
         ("status api", "idunno models api"),
         ("status --check api", "idunno models api"),
         ("versions api", "idunno models api"),
+        ("shell api", "idunno exec api -- sh"),
         ("top api", "idunno models api"),
         ("dashboard api", "idunno models api"),
         ("docs django", "idunno docs reference/containers"),

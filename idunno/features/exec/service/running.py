@@ -54,7 +54,7 @@ class RunningCommand:
         self._commands, self._command = commands, command
         self._request, self._actor = call.request, call.actor
         self._entry = None if call.request.detach else call.peer.node
-        self._login = self._fingerprint()
+        self._logins = core.logins_of(node.machine, call.actor.name, with_ci_values=call.request.detach)
         self._unread, self._has_input, self._is_input_ended = bytearray(), asyncio.Event(), False
 
     @classmethod
@@ -189,15 +189,10 @@ class RunningCommand:
         while not await is_set_within(self._command.has_ended, CHECK_S):
             version = machine.registry.version(version.model, version.version) or version
             core.check_caller(machine, self._actor, self._container._replace(version=version))
-            if self._fingerprint() != self._login:
-                raise PermissionDenied(f"the login of {self._actor.name} was revoked")
+            if not self._logins <= core.logins_of(machine, self._actor.name, with_ci_values=self._request.detach):
+                raise PermissionDenied(f"a login of {self._actor.name} was revoked")
             if any(one.node == self._entry and not one.is_alive for one in self._node.members()):
                 raise Unconfirmed("the node that its caller had reached has failed")
-
-    def _fingerprint(self) -> bytes:
-        """It tells the caller from a later user of the same name."""
-        user = self._node.machine.roster.user(self._actor.name)
-        return b"" if user is None else user.fingerprint
 
     async def _exit_code(self) -> int:
         """Wait for its end. Raises Unconfirmed unless it has ended by itself."""
