@@ -66,6 +66,19 @@ async def test_one_poll_carries_all_streams_of_a_process(api):
     assert events(second) == ['{"n":3}']
 
 
+async def test_a_trace_gives_the_time_of_the_polls_to_the_model(api):
+    api.post()
+    (opening,) = api.pending()
+    outcome = api.serve_step(opening)
+    opening.trip.returned = api.now
+    finish(opening, outcome)
+    api.now += 2.0
+    api.feed({"n": 1}, Reply())
+    api.serve()
+    (past,) = api.models.history.last("n1")
+    assert (past.stages.compute, past.stages.answer) == (2.0, 0.0)
+
+
 async def test_metrics_count_tokens_and_the_time_to_the_first_one(api):
     api.post()
     api.serve()
