@@ -140,14 +140,15 @@ class RunningCommand:
         version, command = self._container.version, self._command
         write = self._node.channels.log_of(version.model, version.version, self._process.runner.pid)
         program = self._commands.mask.text(core.program_of(self._request.command))
-        write([f"idunno exec: {self._actor.name} has started {program}"])
+        write([f"info: {self._actor.name} has started {program} with `idunno exec`"])
         command.stdin.file.close()
         try:
             async with self._beside(self._watch_caller()):
                 await _all(self._log(command.stdout, write), self._log(command.stderr, write))
                 exit_code = await self._exit_code()
             write([f"warning: {self._commands.mask.text(one)}" for one in self._warnings()])
-            write([f"idunno exec: {program} has ended with exit status {exit_code}"])
+            source = "idunno exec" if exit_code else "info"  # the log keeps idunno's notes among its errors
+            write([f"{source}: {program} has ended with exit status {exit_code}"])
         except Unconfirmed as error:
             write([f"idunno exec: {program}: {error}"])
         except asyncio.CancelledError:
