@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import signal
 import sys
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, BinaryIO
@@ -39,7 +40,10 @@ def exec_(name: str, words: tuple[str, ...], detach: bool) -> None:
     before, after = split_at_separator(words)
     if not words or (before and after):
         raise usage(f"write the whole command after --, as in `idunno exec {name} -- sh`")
-    outcome = work(lambda cluster: _run(cluster, name, list(words), detach=detach))
+    try:
+        outcome = work(lambda cluster: _run(cluster, name, list(words), detach=detach))
+    except BrokenPipeError:  # as if it had run here
+        click.get_current_context().exit(128 + signal.SIGPIPE)
     if settings().json:
         outputs = {"stdout": outcome.stdout.decode(errors="replace"), "stderr": outcome.stderr.decode(errors="replace")}
         facts = {key: getattr(outcome, key) for key in ("exit_code", "node", "version", "warnings", "error")}

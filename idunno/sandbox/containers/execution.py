@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
-from functools import cached_property, partial
+from functools import cached_property
 from pathlib import Path
 from typing import Any, Final
 
@@ -42,11 +42,13 @@ class CommandServer:
     def __init__(self, enclosure: Enclosure, first: Path) -> None:
         self._enclosure, self._first = enclosure, first
         own_limit = resource.getrlimit(_LOCKS)[1]
-        self._marks = itertools.count((2**31 if own_limit == resource.RLIM_INFINITY else own_limit) - 1, -1)
+        self._mark_max = (2**31 if own_limit == resource.RLIM_INFINITY else own_limit) - 1
+        self._marks = itertools.count(self._mark_max, -1)
         self._running: set[int] = set()  # their marks
 
-    def serve(self, channel: socket.socket, measure: Callable[[], None]) -> None:
-        """Returns when the node has closed the channel. `measure` is called after each command."""
+    def serve(self, channel: socket.socket, measure: Callable[[int], None]) -> None:
+        """Returns when the node has closed the channel. `measure` is called after each command,
+        with the number of zombies that commands have left."""
         while descriptors := socket.recv_fds(channel, 1, DESCRIPTORS)[1]:
             control, streams = socket.socket(fileno=descriptors[0]), descriptors[1:]
             command = threading.Thread(target=self._serve, args=(control, streams, measure), daemon=True)
@@ -61,7 +63,7 @@ class CommandServer:
         """The folders of all processes of commands."""
         return _marked(self._first.parent, set(self._running))
 
-    def _serve(self, control: socket.socket, streams: Sequence[int], measure: Callable[[], None]) -> None:
+    def _serve(self, control: socket.socket, streams: Sequence[int], measure: Callable[[int], None]) -> None:
         mark = next(self._marks)
         self._running.add(mark)
         with control, ExitStack() as at_end:
@@ -69,11 +71,17 @@ class CommandServer:
             try:
                 command = self._begin(control, streams, mark, at_end)
                 outcome = command.follow()
-                measure()
+                measure(self._count_zombies())
             except Exception as error:  # noqa: BLE001 - the node gets it, and it must not end the container
                 outcome = Exit(None, error=str(error) or repr(error))
             is_killed_with_container = outcome.status == KILLED and not os.path.exists(self._first / "root")
             send(control, Exit(None) if is_killed_with_container else outcome)
+
+    def _count_zombies(self) -> int:
+        """Orphans go to the app's process 1, which may never reap them."""
+        processes = self._first.parent
+        dead = set(processes.glob("[0-9]*")) - parents_in(processes).keys()
+        return sum(mark is not None and mark <= self._mark_max for mark in map(_mark_of, dead))
 
     def _begin(self, control: socket.socket, streams: Sequence[int], mark: int, at_end: ExitStack) -> _Command:
         enclosure = self._enclosure
@@ -92,9 +100,7 @@ class CommandServer:
         finally:
             _close(streams)
         at_end.callback(reaper.wait)
-        return _Command(
-            control, reaper, enclosure.path(pid_file), listener, partial(_marked, self._first.parent, {mark})
-        )
+        return _Command(control, reaper, enclosure.path(pid_file), listener, self._first.parent, mark)
 
     def _listen(self, inside: str) -> socket.socket:
         """The socket to which the runtime sends the master of a terminal."""
@@ -126,13 +132,17 @@ def described(own_process: dict[str, Any], run: Run, mark: int) -> dict[str, Any
 
 @dataclass(frozen=True)
 class _Command:
-    """One command, whose runtime has been started. `processes` lists its living ones."""
+    """One command, whose runtime has been started."""
 
     control: socket.socket
     reaper: subprocess.Popen[bytes]
     pid_file: Path
     console: socket.socket | None
-    processes: Callable[[], list[Path]]
+    all_processes: Path  # the enclosure's /proc
+    mark: int
+
+    def processes(self) -> list[Path]:
+        return _marked(self.all_processes, {self.mark})
 
     def follow(self) -> Exit:
         """Returns when none of its processes is left. Raises OSError."""
@@ -180,6 +190,8 @@ class _Command:
 
     def _kill(self) -> None:
         deadline_s = time.monotonic() + KILL_S
+        if self.reaper.poll() is None and self.pid_file.exists():  # first, so that it runs no further step
+            send_signal(self.all_processes / self.pid_file.read_text().strip(), signal.SIGKILL)
         while left := self.processes():
             if time.monotonic() > deadline_s:
                 raise OSError(f"{len(left)} of its processes did not end within {KILL_S:g} s of their kill")

@@ -193,7 +193,7 @@ class ContainerCommands:
 
     def __init__(self, usage: UsageFile, disk_bytes: int) -> None:
         self._usage, self._disk_bytes = usage, disk_bytes
-        self._channel, self.supervisors = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        self._channel, self.supervisor_end = socket.socketpair(type=socket.SOCK_SEQPACKET)
         self._channel.setblocking(False)
         self.mask = Mask()  # of its secrets
         self._running: set[Command] = set()
@@ -236,7 +236,7 @@ class ContainerCommands:
             except OSError as error:
                 raise NotReady(f"its container cannot take a command: {reason(error)}; try again") from error
         self._running.add(command)
-        self._tasks.begin(self._follow(command), "command in a container")
+        self._tasks.begin(self._follow(command, self._usage.read()), "command in a container")
         return command
 
     @asynccontextmanager
@@ -260,16 +260,22 @@ class ContainerCommands:
     async def close(self) -> None:
         """The container has ended."""
         self._is_stopping = True
-        self.supervisors.close()
+        self.supervisor_end.close()
         self._channel.close()
         await self._tasks.end()
 
-    async def _follow(self, command: Command) -> None:
+    async def _follow(self, command: Command, before: Usage) -> None:
         try:
             await command.follow()
         finally:
             self._running.discard(command)
-            self._ended_s, usage = asyncio.get_running_loop().time(), self._usage.read()
-            excess = usage.stored_bytes - self._disk_bytes * (100 - HEADROOM_PERCENT) // 100
-            self._excused_bytes = min(max(0, excess), self._disk_bytes)
-            self._excused_cache_bytes = usage.cache_excess_bytes
+            self._ended_s = asyncio.get_running_loop().time()
+            self._excuse_growth(before, self._usage.read())
+
+    def _excuse_growth(self, before: Usage, after: Usage) -> None:
+        """Up to the disk limit, each for its layer and its caches."""
+        excess = after.stored_bytes - self._disk_bytes * (100 - HEADROOM_PERCENT) // 100
+        written = self._excused_bytes + max(0, after.stored_bytes - before.stored_bytes)
+        self._excused_bytes = max(0, min(excess, written, self._disk_bytes))
+        cached = self._excused_cache_bytes + after.cache_excess_bytes - before.cache_excess_bytes
+        self._excused_cache_bytes = max(0, min(cached, self._disk_bytes))

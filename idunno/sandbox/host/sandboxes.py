@@ -92,7 +92,11 @@ class ContainerFiles:
     @property
     def descriptors(self) -> list[int]:
         """Those that its process inherits."""
-        return [self.usage.descriptor, self.commands.supervisors.fileno(), *(self._cards.held if self._cards else ())]
+        return [
+            self.usage.descriptor,
+            self.commands.supervisor_end.fileno(),
+            *(self._cards.held if self._cards else ()),
+        ]
 
     async def take_cards(self, directory: str, cards: Cards) -> None:
         """`directory`: the node's. Raises OSError."""
@@ -120,7 +124,7 @@ class ContainerFiles:
             plan.write,
             ports,
             self.usage.descriptor,
-            self.commands.supervisors.fileno(),
+            self.commands.supervisor_end.fileno(),
             MODEL_NICE,
             volume or (),
             memory_bytes,
@@ -162,7 +166,7 @@ class Sandbox:
         self.volume = volume
         self.commands = None if container is None else container.commands
         if self.commands is not None:
-            self.commands.supervisors.close()  # the process has inherited it
+            self.commands.supervisor_end.close()  # the process has inherited it
         self._lock = None if volume is None else os.dup(volume.lock)  # the process may close its own
         self.path = path
         """The folders with its packages."""

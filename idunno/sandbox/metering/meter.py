@@ -65,7 +65,7 @@ class Meter:
         self._shared_bytes = self._mapped_bytes = self._resident_then = 0
         self._shared_due_s = 0.0
         self._of_processes = (0.0, 0, 0)  # their CPU time, memory and threads, as in Usage
-        self._last_memory = self._command_bytes = 0
+        self._last_memory = self._command_bytes = self._shared_by_commands = self._zombies = 0
         self._reporting, self._on_memory, self._on_files = threading.Lock(), threading.Lock(), threading.Lock()
 
     def watch_processes(self, on_reading: Callable[[], None]) -> None:
@@ -92,10 +92,11 @@ class Meter:
             self._file.write_answered(asked)
             self._files_pace.end(time.thread_time() - before_s, time.monotonic())
 
-    def measure_now(self) -> None:
-        """Report everything as it is after this call. Any thread may make it."""
+    def measure_now(self, zombies: int) -> None:
+        """Report everything as it is after this call, which any thread may make. `zombies`: those
+        that are not the app's fault, and so do not count as its processes."""
         with self._on_memory:
-            self._shared_due_s = 0.0
+            self._shared_due_s, self._zombies = 0.0, zombies
             self._report_processes(self._of_processes[0], self._reader.counters().threads, is_memory_due=True)
         self._report_files()
 
@@ -104,10 +105,11 @@ class Meter:
         return any(name in paths for files in self._of_each(_open_files) for name in files.values())
 
     def _report_processes(self, cpu_s: float, threads: int, *, is_memory_due: bool) -> None:
-        before = self._last_memory
+        before, threads = self._last_memory, max(0, threads - self._zombies)
         if is_memory_due:
-            self._last_memory = self._memory_bytes()
-            self._command_bytes = sum(_measured(map(str, self._commands()), _resident_bytes))
+            commands = list(map(str, self._commands()))
+            self._last_memory = self._memory_bytes(commands)
+            self._command_bytes = max(0, sum(_measured(commands, _resident_bytes)) - self._shared_by_commands)
         lasting = min(before, self._last_memory)  # a child of vfork briefly shows all of its parent's
         if is_memory_due or (cpu_s, lasting, threads) != self._of_processes:
             self._of_processes = cpu_s, lasting, threads
@@ -129,7 +131,7 @@ class Meter:
             of_commands = min(self._command_bytes, memory_bytes)
             self._file.write(Usage(cpu_s, memory_bytes + unmapped, threads, self._stored_bytes, *cached, of_commands))
 
-    def _memory_bytes(self) -> int:
+    def _memory_bytes(self, commands: list[str]) -> int:
         """Pages that forked workers share count once."""
         resident = sum(self._of_each(_resident_bytes))
         if abs(resident - self._resident_then) > GROWTH_BYTES or time.monotonic() > self._shared_due_s:
@@ -137,6 +139,7 @@ class Meter:
             shares = self._of_each(_share_of)
             resident = sum(share.resident for share in shares)  # some may have ended meanwhile
             self._shared_bytes = max(0, resident - sum(share.proportional for share in shares))
+            self._shared_by_commands = sum(one.resident - one.proportional for one in _measured(commands, _share_of))
             self._mapped_bytes = sum(share.mapped for share in shares)
             self._resident_then = resident
             self._shared_due_s = time.monotonic() + min(

@@ -29,8 +29,9 @@ class VolumeQuota:
             self._strikes = 0
 
     def excuse_growth(self) -> None:
-        """A command has caused the last excess. The process gets the margin of one that starts."""
-        self._smallest = self._smallest_on_low_disk = None
+        """A command has caused the last excess. The process gets the margin of one that starts,
+        but no more of a disk that is nearly full."""
+        self._smallest = None
         self._strikes = max(0, self._strikes - 1)
 
     def on_measured(self, size: int | None, limit: int) -> str:

@@ -39,11 +39,11 @@ def cluster():
     ("line", "needed", "own_modules_max"),
     [
         ("--help", {"idunno.cli.root"}, 120),
-        ("status", set(), 265),
-        ("models", set(), 278),
+        ("status", set(), 270),
+        ("models", set(), 283),
         ("infer iris rows.csv --output out.csv", TABLES, 290),
         ("infer iris rows.parquet --output out.parquet --keep-all", TABLES, 290),
-        ("infer iris sdfs:rows/ --output sdfs:out/", set(), 270),
+        ("infer iris sdfs:rows/ --output sdfs:out/", set(), 275),
         ("deploy other {model}", {"idunno.models.kinds"}, 440),
     ],
 )

@@ -24,6 +24,17 @@ def test_at_a_limit_the_command_ends_and_the_app_serves_on(app, script, setting)
     assert (app.identity(), app.get()) == (before, b"served\n")
 
 
+def test_the_zombies_of_a_command_with_too_many_processes_do_not_end_the_app(new_app):
+    app = new_app("unreaping")
+    app.deploy("--command", "sh -c 'httpd -p 8080; exec sleep 1000'")
+    before = app.identity()
+    with pytest.raises(Unconfirmed, match="processes"):
+        app.sh("for i in $(seq 2100); do sleep 999 & done; wait")
+    assert int(app.sh("sleep 1; ps -o stat | grep -c Z").stdout) > 2000
+    assert app.identity() == before
+    app.admin.undeploy(app.name)
+
+
 def test_a_copy_during_a_command_is_busy_and_the_command_goes_on(app, tmp_path):
     def newest_copy(name):
         app.sh(f"echo {name} > data/{name}")

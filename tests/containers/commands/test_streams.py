@@ -1,5 +1,6 @@
 """What passes between a caller and its command."""
 
+import asyncio
 import hashlib
 import io
 import json
@@ -8,10 +9,12 @@ import random
 import signal
 import subprocess
 import termios
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from idunno.base.errors import InvalidArgument, TooLarge
+import idunno
+from idunno.base.errors import InvalidArgument, TooLarge, Unconfirmed
 from tests.cluster.harness import until
 from tests.cluster.terminal import Terminals
 
@@ -65,7 +68,7 @@ def test_input_that_cannot_be_read_does_not_look_like_its_end(app):
         def read(self, size):
             raise OSError("the disk has failed")
 
-    with pytest.raises(OSError, match="the disk has failed"):
+    with pytest.raises(Unconfirmed, match="the disk has failed"):
         app.sh("cat && touch /tmp/complete", stdin=Broken())
     assert app.sh("test -e /tmp/complete").exit_code == 1
 
@@ -113,8 +116,24 @@ def test_a_vanished_caller_or_reader_takes_the_whole_process_tree_along(app):
     with app.start("sleep 999 & yes") as command:
         assert command.stdout.readline() == b"y\n"
         command.stdout.close()
-        assert command.wait() == 1
+        assert command.wait() == 141
     until(lambda: not app.sleepers(), "its end")
+
+
+def test_a_stalled_reader_does_not_defeat_the_timeout(app):
+    with app.cluster.start("exec", "--timeout", "2", app.name, "yes") as command:
+        assert command.wait(30) == 3
+
+
+@pytest.mark.real_time
+async def test_commands_that_wait_for_input_do_not_block_each_other(app):
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+    readable, writable = os.pipe()
+    outputs = [io.BytesIO() for _ in range(8)]
+    with os.fdopen(readable, "rb") as idle, os.fdopen(writable, "wb"):
+        async with await idunno.connect_async(app.cluster.directory) as client, asyncio.timeout(60):
+            await asyncio.gather(*(client.exec(app.name, "echo done", stdin=idle, stdout=one) for one in outputs))
+    assert {one.getvalue() for one in outputs} == {b"done\n"}
 
 
 def test_what_a_command_leaves_running_is_killed_with_a_warning(app):

@@ -5,13 +5,11 @@ from __future__ import annotations
 import io
 import shlex
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, BinaryIO
+from typing import BinaryIO
 
 from idunno.base.errors import InvalidArgument
 from idunno.client.connection.base import Base
-
-if TYPE_CHECKING:
-    from idunno.features.exec.api import ExecResult
+from idunno.features.exec.api import ExecRequest, ExecResult
 
 
 class Exec(Base):
@@ -35,7 +33,6 @@ class Exec(Base):
 
         >>> (await cluster.exec("api", "python manage.py migrate")).exit_code
         """
-        from idunno.features.exec.api import ExecRequest
         from idunno.features.exec.client.session import ExecSession
 
         words = _words(command)

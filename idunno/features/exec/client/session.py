@@ -7,13 +7,16 @@ import asyncio
 import io
 import os
 import select
+import threading
 from collections.abc import Callable
+from concurrent.futures import Future
 from contextlib import suppress
-from typing import BinaryIO, Final
+from functools import partial
+from typing import BinaryIO, Final, TypeVar
 
 from msgspec.structs import replace
 
-from idunno.base.errors import ConnectionLost, DeadlineExceeded, Incompatible, TooLarge, Unconfirmed
+from idunno.base.errors import ConnectionLost, DeadlineExceeded, IdunnoError, Incompatible, TooLarge, Unconfirmed
 from idunno.base.tasks import abandon
 from idunno.client.connection.base import Base
 from idunno.features.exec import api
@@ -22,8 +25,11 @@ from idunno.wire.calls import Item, Stream, pack
 from idunno.wire.codec import DEADLINE_MS_MAX
 
 COMMAND_S: Final = DEADLINE_MS_MAX / 1000
+UNKNOWN: Final = "its outcome is unknown"
 CHUNK_BYTES: Final = 256 * 1024
 CAPTURED_BYTES_MAX: Final = 64 * 1024**2
+
+T = TypeVar("T")
 
 
 class ExecSession:
@@ -43,19 +49,24 @@ class ExecSession:
             self._notes.put_nowait(note)
 
     async def run(self, request: ExecRequest) -> ExecResult:
-        """Raises IdunnoError, and the OSError of a file, which ends the command."""
+        """Raises IdunnoError, which is Unconfirmed after the start, and BrokenPipeError."""
         timeout_s = min(COMMAND_S, self._client._deadline(COMMAND_S).total_s)
         try:
-            async with self._client.session.open(api.EXEC, request, timeout_s=timeout_s) as stream:
+            async with (
+                asyncio.timeout(timeout_s),
+                self._client.session.open(api.EXEC, request, timeout_s=timeout_s) as stream,
+            ):
                 result = await self._exchange(stream)
-        except DeadlineExceeded as error:
-            raise DeadlineExceeded(
-                f"the command was ended at the timeout of {timeout_s:g} s, and its outcome is unknown"
-            ) from error
-        except ConnectionLost as error:  # as another class, because this one invites a retry
-            raise Unconfirmed(f"the command was cut off, and its outcome is unknown: {error}") from error
+        except (DeadlineExceeded, TimeoutError) as error:  # the last one while a write is blocked
+            raise DeadlineExceeded(f"the command was ended at the timeout of {timeout_s:g} s: {UNKNOWN}") from error
         except Incompatible as error:
             raise Incompatible(f"{error}; `idunno exec` needs release 0.8.0 on the nodes") from error
+        except (IdunnoError, OSError) as error:
+            # Other classes would say that nothing has happened, or invite a retry.
+            may_have_run = self._is_started.is_set() or isinstance(error, ConnectionLost)
+            if may_have_run and type(error) not in (Unconfirmed, BrokenPipeError):
+                raise Unconfirmed(f"the command was cut off, and {UNKNOWN}: {error}") from error
+            raise
         return replace(result, stdout=bytes(self._stdout.captured), stderr=bytes(self._stderr.captured))
 
     async def _exchange(self, stream: Stream[ExecResult]) -> ExecResult:
@@ -114,11 +125,11 @@ async def _read(file: BinaryIO, woken: int, waker: int) -> bytes:
     """The next bytes. When cancelled, it leaves no thread that would take the user's next line."""
 
     def read() -> bytes:
-        if not _is_ready(file, woken):
+        if not _wait_until_readable(file, woken):
             return b""
         return file.read1(CHUNK_BYTES) if isinstance(file, io.BufferedIOBase) else file.read(CHUNK_BYTES)
 
-    reading = asyncio.get_running_loop().run_in_executor(None, read)
+    reading = _in_own_thread(read)
     try:
         return await asyncio.shield(reading)
     except asyncio.CancelledError:
@@ -127,8 +138,23 @@ async def _read(file: BinaryIO, woken: int, waker: int) -> bytes:
         raise
 
 
-def _is_ready(file: BinaryIO, woken: int) -> bool:
-    """Wait until the file can be read. False: `woken` has become readable."""
+def _in_own_thread(work: Callable[[], T]) -> asyncio.Future[T]:
+    """A file may block for days. It must neither fill the loop's pool, nor delay the exit."""
+    outcome: Future[T] = Future()
+    outcome.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            outcome.set_result(work())
+        except Exception as error:  # noqa: BLE001 - its waiter gets it
+            outcome.set_exception(error)
+
+    threading.Thread(target=run, name="stream of a command", daemon=True).start()
+    return asyncio.wrap_future(outcome)
+
+
+def _wait_until_readable(file: BinaryIO, woken: int) -> bool:
+    """False: `woken` has become readable instead."""
     try:
         descriptor = file.fileno()
     except (OSError, AttributeError):  # it is in memory
@@ -149,10 +175,10 @@ class _Output:
 
     async def write(self, data: bytes | memoryview) -> None:
         if self._file is not None:
-            await asyncio.to_thread(_write_all, self._file, memoryview(data))
+            await _in_own_thread(partial(_write_all, self._file, memoryview(data)))
         elif len(self.captured) + len(data) > CAPTURED_BYTES_MAX:
             raise TooLarge(
-                f"the command was ended, because it printed more than {CAPTURED_BYTES_MAX >> 20} MiB: "
+                f"it printed more than {CAPTURED_BYTES_MAX >> 20} MiB: "
                 "leave out --json, or in Python pass a file as `stdout` or `stderr`"
             )
         else:
