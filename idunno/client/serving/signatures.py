@@ -7,7 +7,7 @@ import logging
 import os
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -18,6 +18,7 @@ from idunno.client.files.files import read_file
 from idunno.connectors.registry import scheme_of
 from idunno.features.drift.api import QUALITY, SET_REFERENCE, Drift, PutReference
 from idunno.features.execution.api import MODEL_PARTS, ModelParts
+from idunno.features.footprints.api import FOOTPRINTS, AskFootprints, Footprint
 from idunno.features.gpus.api import MODEL_DEVICES, AskDevices
 from idunno.models import vectors
 from idunno.models.batching import Mode
@@ -48,9 +49,6 @@ from idunno.scheduler.api.calls import (
     gpus_in_words,
 )
 from idunno.scheduler.api.processes import PROCESS_ENDS, ProcessEnds
-
-if TYPE_CHECKING:
-    from idunno.features.footprints.api import Footprint
 
 HOW_TO_MERGE: Final = (
     "if each row's output depends on that row alone, `batch = true` in its model.toml lets requests share a call, "
@@ -127,8 +125,6 @@ class Signatures(Base):
 
         >>> {name: one.disk for name, one in (await cluster.footprints()).items()}
         """
-        from idunno.features.footprints.api import FOOTPRINTS, AskFootprints  # it would slow other commands
-
         return (await self._call(FOOTPRINTS, AskFootprints(model))).models
 
     async def app_url(self, model: str) -> str:

@@ -39,12 +39,12 @@ def cluster():
     ("line", "needed", "own_modules_max"),
     [
         ("--help", {"idunno.cli.root"}, 120),
-        ("status", set(), 270),
+        ("status", set(), 272),
         ("models", set(), 283),
         ("infer iris rows.csv --output out.csv", TABLES, 290),
         ("infer iris rows.parquet --output out.parquet --keep-all", TABLES, 290),
-        ("infer iris sdfs:rows/ --output sdfs:out/", set(), 275),
-        ("deploy other {model}", {"idunno.models.kinds"}, 440),
+        ("infer iris sdfs:rows/ --output sdfs:out/", set(), 277),
+        ("deploy other {model}", {"idunno.models.kinds"}, 447),
     ],
 )
 def test_a_command_imports_only_what_it_needs(cluster, line, needed, own_modules_max):

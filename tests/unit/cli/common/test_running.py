@@ -59,7 +59,7 @@ def test_all_commands_of_this_version_are_there() -> None:
         "deploy rollback restart undeploy models predict infer jobs cancel forget results rates times batch-size assignments "
         "notify track feedback drift location schedule owner audit retention "
         "explain grep logs docs shell promote app apply export service train trainings top doctor trace dashboard stream"
-        " domain stop start"
+        " domain stop start exec"
     )
     assert sorted(cli.commands) == sorted(promised.split())
 
