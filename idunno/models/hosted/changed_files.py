@@ -17,14 +17,15 @@ NAMES_SHOWN: Final = 5
 _FOLDERS: Final = re.compile(
     r"(.*[._-])?(logs?|caches?)|__pycache__|te?mp|tmp\w{8}|\.?matplotlib.*|torchinductor_.*|hsperfdata_.*|joblib"
     r"|nltk_data|scikit_learn_data|tfhub_modules|catboost_info|ultralytics|models--.*"
-    r"|\.(config|keras|easyocr|paddleocr|u2net|nv)"
+    r"|\.(config|ipython|keras|easyocr|paddleocr|u2net|nv)"
 )
 """Logs, temporary folders, and those in which libraries keep their caches and settings."""
 _FILES: Final = re.compile(
     r".*\.(log([._-][\d._-]+)?(\.gz)?|pyc|tmp|lock|pid)|.*-(shm|journal)|(__autograph_generated_file|tmp)\w{8}(\..*)?"
     r"|(.*[._-])?(caches?(\.[\w-]+)?|logs?(\.(txt|jsonl))?)"
+    r"|\.((ba|a|z)?sh|python|node_repl|psql|mysql|sqlite)_history|\.(lesshst|viminfo|wget-hsts|rhistory)"
 )
-"""A table such as audit_log.db or log.csv counts as data."""
+"""A table such as audit_log.db or log.csv counts as data. What a shell of `exec` leaves does not."""
 _GRADIO_TEMPORARY: Final = re.compile(r"(.*/)?gradio/[\da-f]{40,64}/[^/]+")
 """Gradio's copy of an upload or a result. In the sandbox, TMPDIR has no name that shows that."""
 _GENERATED: Final = re.compile(r"[\d_-]+|.*[\da-f]{8}.*")

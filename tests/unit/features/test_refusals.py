@@ -28,6 +28,11 @@ def test_data_is_a_loss(path):
     assert is_data(path)
 
 
+def test_the_history_of_a_shell_is_no_loss_but_that_of_an_app_is():
+    assert not any(map(is_data, ["/root/.bash_history", "/.ash_history", "/root/.ipython/profile/history.sqlite"]))
+    assert all(map(is_data, [".chat_history", "history.json"]))
+
+
 def test_of_gradios_files_only_the_temporary_ones_are_no_loss():
     assert not is_data(f"gradio/{'5e' * 32}/seven.png")
     assert is_data(".gradio/flagged/input/69f86d1a7a705de8da55/seven.png")
