@@ -101,7 +101,7 @@ class HealthPath:
             status = self._check(TIMEOUT_S, is_busy)
             if _passes(status) or status == TOO_MANY_REQUESTS:
                 if failing_since_s is not None:
-                    sys.stderr.write(f"idunno: its health path {self._path} passes again\n")
+                    sys.stderr.write(f"info: idunno: its health path {self._path} passes again\n")
                 failing_since_s = None
                 report(None)
                 continue

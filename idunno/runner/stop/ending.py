@@ -71,7 +71,7 @@ class Ending:
             has_had_notice = time.monotonic() - began_s >= NOTICE_S
             is_idle = (has_had_notice or self._is_joining) and self._is_idle(has_had_notice)
             if is_idle and was_idle:  # at the first look, a thread may be about to wake
-                sys.stderr.write("idunno does not wait for the remaining threads, which are idle\n")
+                sys.stderr.write("info: idunno does not wait for the remaining threads, which are idle\n")
                 _signal_main_thread(_GIVE_UP)
             was_idle = is_idle and not was_idle
 

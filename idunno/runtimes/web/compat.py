@@ -77,7 +77,7 @@ def _finish_script(module: ModuleType) -> None:
     while block and not (lacking & _names(block[-1], ast.Store) or setters & _names(block[-1], ast.Load)):
         block.pop()
     if block:
-        sys.stderr.write(f"idunno runs the __main__ block of {path.name} up to line {block[-1].end_lineno}\n")
+        sys.stderr.write(f"info: idunno runs the __main__ block of {path.name} up to line {block[-1].end_lineno}\n")
         _BlockLoader(module, block).exec_module(module)
 
 

@@ -295,4 +295,5 @@ class ProcessTable:
         model, version = self.key
         log.info("model process stops", extra={"model": model, "version": version, "cause": reason.cause})
         if process.has_served and process.is_alive:
-            process.child.note(f"idunno stops this process: {reason.text}")
+            level = "" if reason.kind == "needed" else "info: "
+            process.child.note(f"{level}idunno stops this process: {reason.text}")

@@ -31,7 +31,11 @@ _REFUSAL: Final = "[Errno 1] Operation not permitted"
 COLOURS: Final = re.compile(rb"\x1b\[[0-9;]*m")
 _TRACEBACK: Final = b"Traceback (most recent call last)"
 _CRASHES: Final = (b"Fatal Python error", b"Stack (most recent call last)")
-_NOTES: Final = (b"idunno ", b"idunno: ", b"warning: this process ", b"warning: the sandbox ")
+_NOTES: Final = (
+    *(b"idunno ", b"idunno: ", b"info: idunno", b"warning: idunno"),
+    *(b"warning: this process ", b"warning: the sandbox "),
+)
+"""A note that states no level is an error."""
 _CHAINS: Final = (b"During handling of the above exception", b"The above exception was the direct cause")
 _STACK_TITLES: Final = (b"was here:", b"(most recent call first):")
 _FRAME: Final = re.compile(rb'File \\?"[^"]{1,500}", line \d+')

@@ -86,7 +86,7 @@ class EngineRelay:
             if timeouts.load_clock_s() >= deadline_s:
                 raise ModelFailed(f"{told or reason}; if it needs longer to load, {timeouts.advice('load_timeout')}")
             if reason != told:
-                sys.stderr.write(f"idunno: waiting for the engine: {reason}\n")
+                sys.stderr.write(f"info: idunno: waiting for the engine: {reason}\n")
             told = reason
 
     def predictor(self, app: ContainerApp) -> BuiltInPredictor:

@@ -18,7 +18,7 @@ def watch_gpus(container: AppContainer, report: Callable[[bool], None]) -> None:
     """Call it after a load. `report` gets True if no GPU is open, and False once one is: some apps
     open theirs at the first request."""
     if container.ignores_its_gpus():
-        sys.stderr.write(f"idunno: warning: {UNOPENED}\n")
+        sys.stderr.write(f"warning: idunno: {UNOPENED}\n")
         report(True)
         threading.Thread(target=_await_opening, args=(container, report), name="GPU watch", daemon=True).start()
 

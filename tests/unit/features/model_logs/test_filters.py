@@ -131,6 +131,13 @@ async def test_an_earlier_print_and_a_later_log_line_are_no_part_of_a_traceback(
     assert await Node().prints("chatter", f"{stack}\nINFO: next", after_ms=5_000).text(level="error") == stack
 
 
+async def test_a_routine_note_is_kept_as_a_note_but_is_no_error():
+    routine, fault = "info: idunno stops this process: version 2 serves instead", "idunno: this process has ended"
+    node = Node().prints(routine, fault)
+    assert await node.text(level="error") == fault
+    assert [line.is_error for line in (await node.model_logs("m")).lines] == [True, True]
+
+
 async def test_filters_combine_and_reach_beyond_the_newest_lines():
     node = (
         Node(page_bytes=700).prints(DJANGO).fails().prints("DEBUG a", "b", "WARNING c\n  d", "ERROR e", after_ms=9_000)

@@ -4,6 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from idunno.base.errors import NotReady
+from idunno.features.model_logs.core.levels import stated_level
 from idunno.worker.hosting.restarts import SettingsSource
 from idunno.worker.processes import reasons
 from tests.support.worker import until
@@ -62,3 +63,4 @@ async def test_the_log_and_the_record_give_the_same_reason_for_a_withdrawal(tmp_
         assert [one.cause for one in w.agent.process_ends("a")] == [reasons.STOPPED.cause]
         (line,) = processes.notes
         assert reasons.STOPPED.text in line
+        assert stated_level(line) == "info"
