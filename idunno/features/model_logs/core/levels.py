@@ -28,5 +28,7 @@ _IN_HEAD: Final = re.compile(
 
 def stated_level(text: str) -> str:
     """One of LEVELS, or ""."""
-    found = _FIELD.search(text) or _IN_HEAD.search(text, 0, HEAD_CHARACTERS)
+    found = _FIELD.search(text)
+    if not text.startswith("{"):  # a field after the line's own level is part of its message
+        found = _IN_HEAD.search(text, 0, min(HEAD_CHARACTERS, found.start() if found else len(text))) or found
     return _BY_WORD["".join(found.groups("")).lower()] if found else ""

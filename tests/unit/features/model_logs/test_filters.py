@@ -170,6 +170,8 @@ async def test_an_invalid_filter_is_refused(wanted):
         ("time=1 level=debug msg=ERROR", "debug"),
         ("app.py:3: UserWarning: old", "warning"),
         ("INFO: no ERROR", "info"),
+        ('ERROR:root:cannot save {"player": "ana", "level": 10}', "error"),
+        ("INFO set level=error", "info"),
         ('127.0.0.1 "GET /ERROR?level=error HTTP/1.1" 200', ""),
         ("mean error: 0.2", ""),
     ],
