@@ -46,10 +46,10 @@ _OTHER_EXCEPTION: Final = re.compile(rb"((?:[\w<>]+\.)+\w+|[A-Z]+[a-z]\w*)(?::|$
 _OTHER_STACK: Final = re.compile(
     rb"\s+at \S.{0,500}(?:\)|:\d+|:line \d+)(?: \{| ~?\[.*\])?$"  # JavaScript, Java, C#
     rb"|\s+(?:from )?\S+:\d+:in "  # Ruby
-    rb"|goroutine \d+ \[|Stack trace:$|stack backtrace:$"  # Go, PHP, Rust
+    rb"|goroutine \d+ \[|Stack trace:$"  # Go, PHP
     rb"|\{.*\\n {4}at \S"  # JavaScript's, logged as JSON
 )
-_IN_OTHER_STACK: Final = re.compile(rb"\s|\}$|Caused by: |#\d+ |created by |[\w./*()-]+\(.*\)$")
+_IN_OTHER_STACK: Final = re.compile(rb"\s|\}$|Caused by: |#\d+ |created by |[\w./*-]+\(.*\)$")
 
 
 def names_exception(text: str) -> bool:

@@ -47,8 +47,22 @@ Caused by: java.io.IOException: no price
 GO = """2026/03/02 10:00:00 http: panic serving 127.0.0.1:4: no price
 goroutine 7 [running]:
 main.quote({0x7, 0xc}, 0x0)
-\t/app/main.go:12 +0x25"""
-STACKS = [FLASK, DJANGO, NODE, JAVA, GO]
+\t/app/main.go:12 +0x25
+net/http.(*conn).serve(0xc0001, {0x7, 0xc})
+created by net/http.(*Server).Serve in goroutine 1"""
+SPRING = """java.lang.IllegalStateException: no price
+\tat shop.Quotes.get(Quotes.java:12) ~[classes/:na]"""
+C_SHARP = """System.InvalidOperationException: no price
+   at Shop.Quotes.Get() in /src/Quotes.cs:line 12"""
+RUBY = """app.rb:3:in `quote': no price (RuntimeError)
+\tfrom app.rb:7:in `<main>'"""
+PHP = """PHP Fatal error:  Uncaught Exception: no price in /app/quote.php:3
+Stack trace:
+#0 /app/index.php(5): quote()
+#1 {main}
+  thrown in /app/quote.php on line 3"""
+PINO = r'{"level":50,"err":{"stack":"Error: no price\n    at quote (/app/server.js:2:47)"}}'
+STACKS = [FLASK, DJANGO, NODE, JAVA, GO, SPRING, C_SHARP, RUBY, PHP, PINO]
 
 
 class Node(ModelLogs):
