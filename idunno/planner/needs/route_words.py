@@ -1,6 +1,7 @@
 """Finds the words of a container's paths in the sources of its build (models/hosted/routes.py).
 
-Every user can read the words, but not the image. So a word that looks like a token is left out.
+Every user can read the words, but not the image. So they come only from where a route is declared,
+and a word that looks like a token is left out.
 """
 
 from __future__ import annotations
@@ -19,13 +20,15 @@ _QUOTE: Final = "[\"'`]"
 _TEXT: Final = r"([^\"'`\s?$]{1,200})"
 _METHODS: Final = "get|post|put|patch|delete"
 _DECLARED: Final = re.compile(
-    rf"(?:(?i:{_METHODS}|route|all|use|mount|group|handle|handlefunc|websocket|url_rule)\(\s*|prefix ?[=:] ?)"
+    rf"(?:(?i:{_METHODS}|route|\ball|\buse|\bmount|group|handle|handlefunc|websocket|url_rule)\(\s*|prefix ?[=:] ?)"
     rf"{_QUOTE}(?:[A-Z]+ )?/{_TEXT}"
     # These need no slash: Django and its REST framework, Spring, NestJS and Laravel.
-    rf"|(?:path|\burl|router\.register|Mapping|@(?i:{_METHODS}|controller)|Route::\w+)\(\s*r?{_QUOTE}\^?{_TEXT}"
+    rf"|(?:\b(?:re_)?path|router\.register|Mapping|@(?i:{_METHODS}|controller)|Route::\w+)\(\s*r?{_QUOTE}\^?{_TEXT}"
     rf"|@(?:{_METHODS}) /{_TEXT}"  # plumber
+    rf"|^[ \t]*(?:{_METHODS}) {_QUOTE}/{_TEXT}",  # Sinatra, Rails and Phoenix
+    re.MULTILINE,
 )
-_ANY_PATH: Final = re.compile(rf"{_QUOTE}(?:[A-Z]+ )?/(?!/){_TEXT}")
+_COMPARED: Final = re.compile(rf"(?:== ?|\bcase |starts[Ww]ith\(){_QUOTE}(?:[A-Z]+ )?/{_TEXT}")
 """A server without a router compares the path with a string."""
 _ROUTED_FILE: Final = re.compile(r"(?:^|/)(?:pages|app|routes)/(.+)\.\w+")
 """Next.js and its like take their routes from the names of files."""
@@ -41,7 +44,7 @@ def route_words(root: Path, names: Iterable[str]) -> tuple[str, ...]:
         with (root / name).open(encoding="latin-1") as file:
             text = file.read(SOURCE_CHARACTERS_MAX)
         declared += map("".join, _DECLARED.findall(text))
-        others += _ANY_PATH.findall(text)
+        others += _COMPARED.findall(text)
         if name.suffix in _SCRIPTS:
             others += _ROUTED_FILE.findall(str(name))
     return words_of(_plain_parts([*declared, *others]))

@@ -40,6 +40,14 @@ def words_in_runner(files):
         ("app/shop/[id]/quote/route.ts", "export async function POST() {}"),
         ("main.go", 'mux.HandleFunc("POST /shop/{id}/quote", quote)'),
         ("Quotes.java", '@RequestMapping("shop") class Quotes { @PostMapping("/quote") }'),
+        ("server.py", 'if self.path.startswith("/shop/quote"): ...'),
+        ("main.go", 'switch r.URL.Path { case "/shop/quote": }'),
+        ("quotes.controller.ts", "@Controller('shop') class Quotes { @Post('quote') }"),
+        ("routes/web.php", "Route::post('shop/quote', [Quotes::class, 'store']);"),
+        ("app.rb", "require 'sinatra'\npost '/shop/quote' do"),
+        ("plumber.R", "#* @post /shop/quote"),
+        ("Program.cs", 'app.MapGroup("/shop").MapPost("/quote", Quote);'),
+        ("src/main.rs", 'Router::new().route("/shop/quote", post(quote))'),
     ],
 )
 def test_the_runner_gets_the_words_of_any_framework(name, source):
@@ -52,11 +60,23 @@ def test_a_project_without_a_dockerfile_has_them_too():
 
 
 def test_tokens_and_files_outside_the_build_give_no_word():
-    files = {"app.py": '"/hook/a8f3k2m9x1"', "private.py": '"/hidden"', "node_modules/a/a.js": "'/foreign'"}
+    files = {
+        "app.py": 'get("/hook/a8f3k2m9x1")',
+        "private.py": 'get("/hidden")',
+        "node_modules/a.js": "get('/foreign')",
+    }
     assert words_in_runner({"Dockerfile": BASE, ".dockerignore": "private.py", **files}) == ("hook",)
 
 
+@pytest.mark.parametrize(
+    "source",
+    ['open("/home/ana/merger.csv")', 'PASSWORD = "/correct-horse"', 'abspath("clients/acme")', 'install("/opt/acme")'],
+)
+def test_other_strings_of_the_private_sources_give_no_word(source):
+    assert words_in_runner({"Dockerfile": BASE, "app.py": source}) == ()
+
+
 def test_declared_routes_outlast_other_paths():
-    paths = "\n".join(f'open("/file{number}")' for number in range(2 * WORDS_MAX))
+    paths = "\n".join(f'name == "/file{number}"' for number in range(2 * WORDS_MAX))
     words = words_in_runner({"Dockerfile": BASE, "a.py": paths, "z/z.py": '@app.get("/quote")'})
     assert ("quote" in words, len(words)) == (True, WORDS_MAX)
