@@ -146,6 +146,16 @@ def owns(machine: ClusterStateMachine, actor: Actor, name: str) -> bool:
     return machine.shares.allows(actor, kind, name, owner) if owner else _may_ignore_owner(actor)
 
 
+def owned_since(machine: ClusterStateMachine, actor: Actor) -> dict[str, float]:
+    """The models whose callers a user may see, each with the Unix time of its oldest kept version.
+    Earlier requests to that name may have been to a former owner's model. Other roles see all
+    callers."""
+    if actor.role is not Role.USER:
+        return {}
+    models = (one.model for one in machine.registry.each() if owns(machine, actor, one.model))
+    return {model: min(one.created_ms for one in machine.registry.versions(model)) / 1000 for model in models}
+
+
 def _may_ignore_owner(actor: Actor) -> bool:
     return actor.may(Role.ADMIN)
 

@@ -16,11 +16,11 @@ class RequestFilter(msgspec.Struct, frozen=True):
     client: str = ""
     status_min: int = 0
     status_max: int = 999
+    owned: frozenset[str] = frozenset()  # `client` does not apply to these models
 
     def takes(self, model: str, client: str, status: int) -> bool:
-        return (
-            self.model in ("", model) and self.client in ("", client) and self.status_min <= status <= self.status_max
-        )
+        is_visible = self.client in ("", client) or model in self.owned
+        return is_visible and self.model in ("", model) and self.status_min <= status <= self.status_max
 
 
 def filter_of(model: str, status: str) -> RequestFilter:

@@ -4,7 +4,8 @@
 # Rule 2: the first field of a row is its key.
 from __future__ import annotations
 
-from collections.abc import Sequence
+import math
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -233,9 +234,9 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     recent_lacks: list[str] = []  # the nodes that have not reported theirs
 
 
-def seen_by(actor: Actor, snapshot: Snapshot) -> Snapshot:
-    """Users see their own jobs and requests, and a viewer without a name sees none. The error and
-    the path of a request may quote its data, so a reader sees only its status."""
+def seen_by(actor: Actor, snapshot: Snapshot, owned: Mapping[str, float] = {}) -> Snapshot:
+    """Users see their own jobs, and a viewer without a name sees none.
+    `owned`: from `owned_since`."""
     jobs, tasks, requests, models = snapshot.jobs, snapshot.tasks, snapshot.requests, snapshot.models
     runs, schedules = snapshot.runs, snapshot.schedules
     if not actor.name:
@@ -269,15 +270,19 @@ def seen_by(actor: Actor, snapshot: Snapshot) -> Snapshot:
         jobs=jobs[:JOBS_SHOWN],
         runs=runs[:JOBS_SHOWN],
         tasks=tasks,
-        requests=requests_seen_by(actor, requests, REQUESTS_SHOWN),
+        requests=requests_seen_by(actor, requests, owned)[:REQUESTS_SHOWN],
     )
 
 
-def requests_seen_by(actor: Actor, requests: Sequence[RequestRow], limit: int) -> list[RequestRow]:
-    """A user sees only their own. An error or a path may quote data, so a reader sees neither."""
-    shown = [one for one in requests if actor.role is not Role.USER or one.client == actor.name][:limit]
-    if actor.role is Role.READER:
-        return [msgspec.structs.replace(one, error="", method="", path="") for one in shown]
+def requests_seen_by(actor: Actor, requests: Sequence[RequestRow], owned: Mapping[str, float]) -> list[RequestRow]:
+    """A user sees their own, and others' to the `owned` models. An error or a path may quote data
+    or a secret, so only admins and the user who called see them."""
+    shown = []
+    for one in requests:
+        if actor.may(Role.ADMIN) or (actor.role is Role.USER and one.client == actor.name):
+            shown.append(one)
+        elif actor.role is Role.READER or one.at >= owned.get(one.model, math.inf):
+            shown.append(msgspec.structs.replace(one, error="", method="", path=""))
     return shown
 
 

@@ -10,6 +10,7 @@ import msgspec
 from idunno.base.errors import Incompatible, Unauthenticated
 from idunno.base.ids import NodeId
 from idunno.coordinator.api import Member, active
+from idunno.coordinator.state_machine.permissions import owned_since
 from idunno.features.dashboard.core.request_filter import RequestFilter
 from idunno.features.dashboard.core.request_search import FIND_REQUESTS, FOUND_MAX, FoundRequests, NodeRequests
 from idunno.features.dashboard.core.snapshot import requests_seen_by
@@ -43,14 +44,16 @@ class RequestSearch:
         if call.actor == ANONYMOUS_READER:
             raise Unauthenticated("requests are shown only to users: sign in with `idunno dashboard`")
         own_name = call.actor.name if call.actor.role is Role.USER else ""
-        wanted, members = msgspec.structs.replace(call.request, client=own_name), self._members()
+        owned, members = owned_since(self._node.machine, call.actor), self._members()
+        wanted = msgspec.structs.replace(call.request, client=own_name, owned=frozenset(owned))
         asked = active(members)
         sent, errors = await ask_all(asked, lambda node: self._ask(node, wanted))
         rows = sorted((row for one in sent.values() for row in one.requests), key=lambda row: -row.at)
         lacks = {one.name: f"it is {one.state}" for one in members if one.id not in asked and one.state != "left"}
         lacks |= {asked[node].name: "it does not respond" for node in errors}
         lacks |= {asked[node].name: one.lack for node, one in sent.items() if one.lack}
-        return FoundRequests(requests_seen_by(call.actor, rows, FOUND_MAX), len(rows) > FOUND_MAX, lacks)
+        shown = requests_seen_by(call.actor, rows, owned)
+        return FoundRequests(shown[:FOUND_MAX], len(shown) > FOUND_MAX, lacks)
 
     async def _ask(self, node: NodeId, wanted: RequestFilter) -> NodeRequests:
         try:

@@ -18,6 +18,7 @@ from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
 from idunno.coordinator.api import STATUS, Member, Status, StatusResponse, active
+from idunno.coordinator.state_machine.permissions import owned_since
 from idunno.features.dashboard.api import WATCH, Viewer, Watch
 from idunno.features.dashboard.core.snapshot import (
     REQUESTS_SHOWN,
@@ -119,7 +120,7 @@ class Snapshots:
 
     async def _shown_to(self, viewer: Actor) -> Snapshot:
         """The latest snapshot for a viewer. Problems are folded last, to keep their reasons."""
-        shown = seen_by(viewer, await self.latest())
+        shown = seen_by(viewer, await self.latest(), owned_since(self._node.machine, viewer))
         return msgspec.structs.replace(shown, attention=shortened(shown.attention))
 
     async def _watch(self, call: Call[Watch]) -> Empty:

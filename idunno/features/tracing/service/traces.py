@@ -2,14 +2,15 @@
 #
 # Rule 1: tracing records nothing beyond what workers and gateways already keep in memory. Spans are
 #         built on request.
-# Rule 2: a user sees only their own jobs and requests. The error and the path of a request may
-#         quote its data, so a reader sees only its status.
+# Rule 2: a user sees only their own jobs and requests, and the requests to their models. The error
+#         and the path of a request may quote its data, so only admins and its caller see them.
 # Rule 3: a trace lists what it lacks: unreachable nodes, and tasks that were evicted.
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import heapq
+import math
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final
@@ -18,6 +19,7 @@ import msgspec
 
 from idunno.base.errors import IdunnoError, InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import BEGINNING_MIN
+from idunno.coordinator.state_machine.permissions import owned_since
 from idunno.coordinator.state_machine.schema.records import JobRecord, target_of
 from idunno.features.tracing.api import JOIN_TRACE, TRACE, GetTrace, JoinTrace, Span, Trace
 from idunno.features.tracing.core.propagation import checked, is_sampled, long_id, parse_traceparent
@@ -94,6 +96,10 @@ def request_spans(past: PastRequest, *, with_error: bool) -> list[Span]:
             ("answering", past.node, stages.answer),
         ),
     )
+
+
+def _may_see_data(actor: Actor, past: PastRequest) -> bool:
+    return actor.may(Role.ADMIN) or (actor.role is Role.USER and past.client == actor.name)
 
 
 def _notable(attempts: Iterable[list[Span]], limit: int) -> list[list[Span]]:
@@ -203,9 +209,10 @@ class TraceService:
         found = await self._ask_all(FIND, Find(what, named), silent)
         joined = ({named: ""} if named else {}) | {job: parent for one in found for job, parent in one.joined.items()}
         jobs = self._visible(joined, actor)
-        requests = [
-            past for one in found for past in one.requests if actor.role is not Role.USER or past.client == actor.name
-        ]
+        requests = [past for one in found for past in one.requests]
+        if actor.role is Role.USER:
+            owned = owned_since(self._node.machine, actor)
+            requests = [one for one in requests if one.client == actor.name or one.at >= owned.get(one.model, math.inf)]
         if not jobs and not requests:
             if len(what) < BEGINNING_MIN:
                 raise NotFound(f"{what!r} is too short: write at least {BEGINNING_MIN} characters of a job's id")
@@ -216,7 +223,7 @@ class TraceService:
         contexts = [context_of(job.job, joined[job.job]) for job in jobs]
         contexts += [context_of(past.request, past.traceparent) for past in requests]
         trace = Trace(contexts[0].trace, [], defaultdict(float), [])
-        made = [request_spans(past, with_error=actor.may(Role.USER)) for past in requests]
+        made = [request_spans(past, with_error=_may_see_data(actor, past)) for past in requests]
         for stage in (stage for spans in made for stage in spans[1:]):
             trace.stages[stage.name] += stage.seconds
         trace.spans.extend(span for spans in _notable(made, SHOWN_MAX) for span in spans)

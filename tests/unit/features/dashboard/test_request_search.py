@@ -12,6 +12,7 @@ from idunno.features.dashboard.service.vitals import VITALS, request_row
 from idunno.gateway.inference.core.history import History
 from idunno.wire.calls import Actor, Role
 from tests.support.fake_cluster import node_context
+from tests.support.state_machine import World
 
 
 def history_of(*requests):
@@ -25,7 +26,12 @@ def history_of(*requests):
 
 
 @pytest.fixture
-def search(monkeypatch):
+def world():
+    return World.newest()
+
+
+@pytest.fixture
+def search(monkeypatch, world):
     history = history_of(("shop", "ana", 500), ("shop", "ben", 502), ("shop", "ana", 404), ("page", "ana", 500))
     handlers = {}
 
@@ -45,7 +51,7 @@ def search(monkeypatch):
     members = [SimpleNamespace(id=name, name=name, state="active") for name in ("new", "old", "silent")]
     monkeypatch.setattr(request_search, "active", lambda members: {one.id: one for one in members})
     server = SimpleNamespace(register=lambda method, handler: handlers.update({method.name: handler}))
-    node = node_context(server=server, peers=SimpleNamespace(to=peer))
+    node = node_context(machine=world.machine, server=server, peers=SimpleNamespace(to=peer))
     request_search.RequestSearch(node, SimpleNamespace(requests=requests), members=lambda: members)
     return lambda model, status, name="root", role=Role.ADMIN: handlers[FIND_REQUESTS.name](
         SimpleNamespace(request=filter_of(model, status), actor=Actor(name, role))
@@ -64,6 +70,19 @@ async def test_it_reaches_behind_many_others_and_says_what_it_lacks(search):
 async def test_a_user_finds_only_their_own_and_a_reader_no_path(search):
     assert [row.client for row in (await search("", "", "ana", Role.USER)).requests] == ["ana"] * 3
     assert {row.path for row in (await search("shop", "", "rita", Role.READER)).requests} == {""}
+
+
+async def test_an_owner_finds_the_callers_of_their_app_but_no_path(search, world):
+    world.deployed("shop")
+    found = (await search("", "5xx", "alice", Role.USER)).requests
+    assert [(row.model, row.client, row.path) for row in found] == [("shop", "ben", ""), ("shop", "ana", "")]
+    assert not (await search("shop", "", "bob", Role.USER)).requests
+
+
+async def test_an_owner_finds_no_request_to_an_earlier_app_of_that_name(search, world):
+    world.now_ms = int(1000 * (await search("shop", "")).requests[0].at) + 1
+    world.deployed("shop")
+    assert not (await search("shop", "", "alice", Role.USER)).requests
 
 
 @pytest.mark.parametrize("status", ["5", "5x0", "600", "failed"])

@@ -3,6 +3,7 @@ import asyncio
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from idunno.base.errors import NotFound
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
@@ -14,6 +15,7 @@ from idunno.gateway.inference.core.history import PastRequest, Stages
 from idunno.membership.core.messages import MemberView
 from idunno.wire.calls import Actor, Role
 from tests.support.fake_cluster import node_context
+from tests.support.state_machine import World
 
 TRACE_ID, PARENT = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
 
@@ -38,7 +40,7 @@ def past(number, client, flags="01", status=200, error=""):
 
 
 class Node:
-    def __init__(self, *history):
+    def __init__(self, *history, machine=None):
         async def requests(after=0, **_):
             return [one for one in history if one.number > after]
 
@@ -55,7 +57,7 @@ class Node:
                 server=SimpleNamespace(register=lambda method, it: self.handlers.update({method.name: it})),
                 peers=SimpleNamespace(to=lambda node: SimpleNamespace(call=call)),
                 members=lambda: members,
-                machine=ClusterStateMachine(),
+                machine=machine or ClusterStateMachine(),
                 wall_ms=lambda: 0,
                 cluster=SimpleNamespace(read=lambda timeout_s: asyncio.sleep(0)),
             ),
@@ -85,6 +87,19 @@ async def test_a_user_sees_only_own_requests_and_a_reader_not_what_an_error_quot
         await node.trace("r1", "bob", Role.USER)
     assert "secret" in (await node.trace("r1", "alice", Role.USER)).spans[0].error
     assert (await node.trace("r1", "carol", Role.READER)).spans[0].error == "400"
+
+
+async def test_an_owner_sees_a_request_to_their_model_without_its_error():
+    world = World.newest()
+    earlier = replace(past(1, "bob"), at=world.now_ms / 1000 - 1)
+    world.deployed("digits")
+    failed = replace(past(2, "bob", status=500, error="secret"), at=world.now_ms / 1000 + 1)
+    node = Node(earlier, failed, machine=world.machine)
+    whole = (await node.trace("r2", "alice", Role.USER)).spans[0]
+    assert (whole.caller, whole.error) == ("bob", "500")
+    for what, name in (("r1", "alice"), ("r2", "carol")):
+        with pytest.raises(NotFound):
+            await node.trace(what, name, Role.USER)
 
 
 async def test_too_short_an_id_is_called_so():
