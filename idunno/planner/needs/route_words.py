@@ -30,7 +30,7 @@ _DECLARED: Final = re.compile(
 )
 _COMPARED: Final = re.compile(rf"(?:== ?|\bcase |starts[Ww]ith\(){_QUOTE}(?:[A-Z]+ )?/{_TEXT}")
 """A server without a router compares the path with a string."""
-_ROUTED_FILE: Final = re.compile(r"(?:^|/)(?:pages|app|routes)/(.+)\.\w+")
+_ROUTED_FILE: Final = re.compile(r"(?:^|/)(?:(?:pages|routes)/(.+)|app/(.+)/(?:page|route))\.\w+$")
 """Next.js and its like take their routes from the names of files."""
 _looks_random: Final = re.compile(r"(?:\d\D*){5}|(?:\d+[A-Za-z]+){3}|(?:[a-z]+[A-Z]+){4}").search
 
@@ -46,7 +46,7 @@ def route_words(root: Path, names: Iterable[str]) -> tuple[str, ...]:
         declared += map("".join, _DECLARED.findall(text))
         others += _COMPARED.findall(text)
         if name.suffix in _SCRIPTS:
-            others += _ROUTED_FILE.findall(str(name))
+            others += map("".join, _ROUTED_FILE.findall(str(name)))
     return words_of(_plain_parts([*declared, *others]))
 
 

@@ -40,6 +40,7 @@ def words_in_runner(files):
         ("app/shop/[id]/quote/route.ts", "export async function POST() {}"),
         ("main.go", 'mux.HandleFunc("POST /shop/{id}/quote", quote)'),
         ("Quotes.java", '@RequestMapping("shop") class Quotes { @PostMapping("/quote") }'),
+        ("pages/shop/quote.tsx", ""),
         ("server.py", 'if self.path.startswith("/shop/quote"): ...'),
         ("main.go", 'switch r.URL.Path { case "/shop/quote": }'),
         ("quotes.controller.ts", "@Controller('shop') class Quotes { @Post('quote') }"),
@@ -73,7 +74,7 @@ def test_tokens_and_files_outside_the_build_give_no_word():
     ['open("/home/ana/merger.csv")', 'PASSWORD = "/correct-horse"', 'abspath("clients/acme")', 'install("/opt/acme")'],
 )
 def test_other_strings_of_the_private_sources_give_no_word(source):
-    assert words_in_runner({"Dockerfile": BASE, "app.py": source}) == ()
+    assert words_in_runner({"Dockerfile": BASE, "app.py": source, "app/clients/acme.js": ""}) == ()
 
 
 def test_declared_routes_outlast_other_paths():
