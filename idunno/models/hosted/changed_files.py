@@ -25,7 +25,7 @@ _FILES: Final = re.compile(
     r"|(.*[._-])?(caches?(\.[\w-]+)?|logs?(\.(txt|jsonl))?)"
     r"|\.((ba|a|z)?sh|python|node_repl|psql|mysql|sqlite)_history|\.(lesshst|viminfo|wget-hsts|rhistory)"
 )
-"""A table such as audit_log.db or log.csv counts as data. What a shell of `exec` leaves does not."""
+"""A table such as audit_log.db or log.csv counts as data. The history of a shell does not."""
 _GRADIO_TEMPORARY: Final = re.compile(r"(.*/)?gradio/[\da-f]{40,64}/[^/]+")
 """Gradio's copy of an upload or a result. In the sandbox, TMPDIR has no name that shows that."""
 _GENERATED: Final = re.compile(r"[\d_-]+|.*[\da-f]{8}.*")

@@ -62,6 +62,7 @@ def test_a_command_that_kills_its_container_has_an_unknown_outcome(new_app, engi
     app.deploy("--command", "sh -c 'httpd -f -p 8080; exit 1'")
     with pytest.raises(Unconfirmed):
         app.sh("killall httpd; sleep 999")
+    assert app.sh("wget -qO- localhost:8080").stdout == b"served\n"
     app.admin.undeploy(app.name)
 
 
@@ -89,6 +90,6 @@ def test_a_killed_node_ends_the_command_with_an_unknown_outcome(app, cluster, ki
         cluster.kill(node)
         assert command.wait() == 3
     cluster.up()
-    until(lambda: cluster.run("exec", app.name, "true").returncode == 0, "its return", timeout_s=90)
-    assert cluster.command("exec", app.name, "cat", f"data/{killed}") == "once\n"
+    # The next command waits for the container.
+    assert cluster.command("exec", app.name, "cat", f"data/{killed}", where=str(cluster.directory / node)) == "once\n"
     until(lambda: not app.sleepers(), "its end")

@@ -44,7 +44,8 @@ class ExecEntry:
         """The first worker that has a container, or else the first that can start one."""
         machine, model = self._node.machine, version.model
         alive = {member.node for member in self._node.members() if member.is_alive}
-        workers = [one.node for one in version.workers if one.state == "ready" and one.node in alive]
+        ready_first = sorted(version.workers, key=lambda one: one.state != "ready")
+        workers = [one.node for one in ready_first if one.node in alive]
         states, errors = await self._node.call_all(workers, OWN_STATE, ByModel(model), timeout_s=ASK_S)
         if states:
             return max((node for node in workers if node in states), key=lambda node: states[node].has_container)

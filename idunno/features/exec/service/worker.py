@@ -11,6 +11,7 @@ import msgspec
 
 from idunno.base.errors import NotReady
 from idunno.base.tasks import Tasks
+from idunno.coordinator.state_machine.schema.records import ModelRecord
 from idunno.features.audit.service import record_change
 from idunno.features.exec import core
 from idunno.features.exec.api import ExecRequest, ExecResult, Waiting
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
 
 ASK_S: Final = 5.0
 READ_S: Final = 30.0
+POLL_S: Final = 0.1
 WAKE_S: Final = 1_800.0
 """The load has timeouts of its own, which mostly end this wait earlier."""
 
@@ -51,8 +53,7 @@ class ExecWorker:
 
     async def _state(self, call: Call[ByModel]) -> State:
         version = self._node.machine.registry.find(call.request.model)
-        host = version and self._host(version.model, version.version)
-        return State(has_container=bool(host and host.processes.serving))
+        return State(has_container=version is not None and self._has_container(version))
 
     async def _run(self, call: Call[ExecRequest]) -> ExecResult:
         with ExitStack() as unless_detached:
@@ -73,15 +74,29 @@ class ExecWorker:
         version = core.version_for(machine, call.actor, call.request.model)
         container = core.Container(version, self._containers)
         core.check_caller(machine, call.actor, container)  # so that a refused command wakes nothing
-        if (host := self._host(version.model, version.version)) is None:
-            raise NotReady(f"node {self._node.name} no longer has {version.model}: try again")
-        if not host.processes.serving:
-            await call.send(note=pack(Waiting(f"starting a container of {version.model}")))
+        if not self._has_container(version):
+            await call.send(note=pack(Waiting(f"waiting for a container of {version.model} on {self._node.name}")))
         try:
-            async with asyncio.timeout(WAKE_S), host.awake():
-                return await self._begin_in(host, call, container)
+            async with asyncio.timeout(WAKE_S):
+                host = await self._host_when_set_up(version)
+                async with host.awake():
+                    return await self._begin_in(host, call, container)
         except TimeoutError:
             raise NotReady(f"{version.model} has not started: see `idunno models {version.model}`") from None
+
+    def _has_container(self, version: ModelRecord) -> bool:
+        host = self._host(version.model, version.version)
+        return host is not None and bool(host.processes.serving)
+
+    async def _host_when_set_up(self, version: ModelRecord) -> ModelHost:
+        """Wait through the start of this node, or a restart after a crash. Raises NotReady."""
+        while (host := self._host(version.model, version.version)) is None or not host.is_serving:
+            now = self._node.machine.registry.serving(version.model)
+            is_assigned = any(one.node == self._node.id and one.state != "failed" for one in now.workers)
+            if now.version != version.version or not is_assigned:
+                raise NotReady(f"node {self._node.name} no longer runs version {version.version}: try again")
+            await asyncio.sleep(POLL_S)
+        return host
 
     async def _begin_in(self, host: ModelHost, call: Call[ExecRequest], container: core.Container) -> RunningCommand:
         from idunno.features.exec.service.running import RunningCommand  # it would slow the node's start
