@@ -91,7 +91,7 @@ class Command:
 
     def __init__(self, run: Run, channel: socket.socket) -> None:
         self.began_ns = time.time_ns()
-        self.is_started = self.has_terminal = False
+        self.is_started = self.has_terminal = self._is_closed = False
         self.has_answered = asyncio.Event()  # it has started, or ended
         self.has_ended = asyncio.Event()
         self.outcome = Exit(None)
@@ -131,13 +131,13 @@ class Command:
             self.stderr.finish()
             self.has_answered.set()
             self.has_ended.set()
+            self._close_if_unused()
 
     def _on_started(self, terminal: list[int]) -> None:
         if terminal:
-            master, is_closed = Pipe(terminal[0]), self.stdout.file.closed
-            for unused in (self.stdin, self.stdout, *([master] if is_closed else [])):
-                unused.file.close()
-            self.stdin = self.stdout = master
+            self.stdin.file.close()
+            self.stdout.file.close()
+            self.stdin = self.stdout = Pipe(terminal[0])
         self.is_started, self.has_terminal = True, bool(terminal)
         self.has_answered.set()
 
@@ -177,9 +177,15 @@ class Command:
         await is_set_within(self.has_ended, KILLED_S)
 
     def close(self) -> None:
+        """Its pipes stay open until it is dead: it would take a cut input for a complete one."""
         self.kill_for("its caller has left")
-        for pipe in (self.stdin, self.stdout, self.stderr):
-            pipe.file.close()
+        self._is_closed = True
+        self._close_if_unused()
+
+    def _close_if_unused(self) -> None:
+        if self._is_closed and self.has_ended.is_set():
+            for pipe in (self.stdin, self.stdout, self.stderr):
+                pipe.file.close()
 
 
 def _pipe() -> tuple[int, int]:

@@ -68,8 +68,9 @@ def test_input_that_cannot_be_read_does_not_look_like_its_end(app):
         def read(self, size):
             raise OSError("the disk has failed")
 
-    with pytest.raises(Unconfirmed, match="the disk has failed"):
-        app.sh("cat && touch /tmp/complete", stdin=Broken())
+    for _ in range(5):
+        with pytest.raises(Unconfirmed, match="the disk has failed"):
+            app.sh("read line; echo > /tmp/complete", stdin=Broken())
     assert app.sh("test -e /tmp/complete").exit_code == 1
 
 
