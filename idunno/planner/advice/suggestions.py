@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.findings import Finding, Gain, offers_in
+from idunno.models.hosted.containers import RELEASE
 from idunno.models.known import pythons
 from idunno.models.known.imports import MODULES
 from idunno.models.requirements.lines import name_of
@@ -111,7 +112,7 @@ def _with_written_dockerfile(options: ProjectOptions, lacks: Sequence[Finding]) 
 
 
 def _gains(planned: Attempt, lacks: Sequence[Finding]) -> list[str]:
-    gains = [one.remedy.container for one in lacks if planned.build and _is_supplied(one, planned.build)]
+    gains = [one.remedy.container for one in lacks if _is_supplied(one, planned)]
     specific = [one for one in gains if one != Gain.OWN_IMAGE]  # these say more
     return list(dict.fromkeys(specific or gains))
 
@@ -126,8 +127,12 @@ def _usual_command(build: Build, options: ProjectOptions) -> str:
     return f"cd {shlex.quote(serving.directory)} && {line}" if serving.directory else line
 
 
-def _is_supplied(lack: Finding, build: Build) -> bool:
+def _is_supplied(lack: Finding, planned: Attempt) -> bool:
+    if (build := planned.build) is None:
+        return False
     folder = build.project.folder
+    if lack.subject == RELEASE:
+        return any(one.remedy.release for one in planned.findings)
     if lack.remedy.container == Gain.NEWER_PYTHON:  # and not a typing error
         return any(has_newer_syntax(folder, name) for name in folder.files if name.endswith(".py"))
     if lack.remedy.container == Gain.OWN_IMAGE:

@@ -13,8 +13,11 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from idunno.base.text import some_of
 from idunno.models.findings import Finding, Gain, Kind, Remedy
+from idunno.models.hosted.containers import RELEASE
 from idunno.models.hosted.variables import READ_AT_START
 from idunno.models.known.credential_files import ENV_TEMPLATE
 from idunno.models.known.credentials import is_credential, redacted
@@ -206,9 +209,8 @@ def _of_recipe(folder: Folder, recipe: Recipe, given: Given) -> Iterator[Finding
     for file in () if given.has_env_file else recipe.env_files:
         yield unread_env_file(source, file)
     if recipe.release:
-        yield _quoting(
-            folder, Kind.COMMAND, source, ["release:", *recipe.release.split()], "is not started", Gain.COMMANDS
-        )
+        words, fate = ("release:", *recipe.release.split()), "is not run: that takes `--container --release`"
+        yield replace(_quoting(folder, Kind.COMMAND, source, words, fate, Gain.COMMANDS), subject=RELEASE)
     for companion in recipe.companions:
         yield _quoting(folder, Kind.SERVICE, source, companion.split(), "is not started")
     yield from unapplied.of_service(recipe, given.variables)

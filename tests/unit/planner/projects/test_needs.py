@@ -361,11 +361,11 @@ def test_a_word_of_the_project_becomes_no_option(files):
     assert "--volume" not in str(printed(APP | {"app.py": FLASK} | files))
 
 
-@pytest.mark.parametrize(
-    ("own", "options"), [({}, {}), ({}, {"container": True}), ({"Dockerfile": IMAGE}, {"container": True})]
-)
-def test_a_procfiles_release_gets_its_switch(own, options):
-    files = APP | own | {"app.py": FLASK, "Procfile": "release: python migrate.py\nweb: gunicorn app:app"}
+@pytest.mark.parametrize("own", [{}, {"Dockerfile": IMAGE}])
+@pytest.mark.parametrize("options", [{}, {"container": True}])
+@pytest.mark.parametrize("web", ["", "web: gunicorn app:app"])
+def test_a_procfiles_release_gets_its_switch(own, options, web):
+    files = APP | own | {"app.py": FLASK, "Procfile": f"release: python migrate.py\n{web}"}
     assert printed(files, **options) == [f"{DEPLOY} --container --release"]
     assert printed({}, container=True, release=True) == printed({}, container=True, release=False) == []
 
