@@ -23,7 +23,7 @@ from idunno.models.kinds import FoundModel
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.launch import Launch, entry_in
 from idunno.models.kinds.upstream import starts_model
-from idunno.planner.runs.dropped import Dropped, dropped_counts, dropped_flags, dropped_warning, is_ended
+from idunno.planner.runs.dropped import Dropped, dropped_counts, dropped_flags, dropped_warning, ended_flag
 from idunno.planner.runs.options import ProjectOptions, recorded_options
 from idunno.planner.runs.spec import RunSpec
 from idunno.planner.runs.supplied import names_in
@@ -112,7 +112,8 @@ async def find_dropped(
         return []
     env_file = await asyncio.to_thread(_former_env_file, found, serving)
     dropped = dropped_flags(old, spec, env_file, " or ".join(serving.other_authors or ()))
-    dropped = [one for one in dropped if not is_ended((one.flag, one.value), project)]
+    ended = ended_flag(recorded_options(old.launch.container), project)
+    dropped = [one for one in dropped if one.flag != ended]
     if counts is not None:
         dropped += dropped_counts(old.flags.counts, counts, spec.config.counts)
     if dropped:

@@ -21,7 +21,7 @@ from idunno.planner.projects import apps
 from idunno.planner.projects.find import root_of
 from idunno.planner.projects.folder import Folder
 from idunno.planner.projects.services import folder_for
-from idunno.planner.runs.dropped import is_ended
+from idunno.planner.runs.dropped import ended_flag
 from idunno.planner.runs.options import ProjectOptions, recorded_options
 
 
@@ -71,10 +71,10 @@ def kept_note(given: ProjectOptions, kept: ProjectOptions, version: int, *, keep
 
 def replaced_copy_note(given: ProjectOptions, kept: ProjectOptions, old: Entry) -> str:
     """Names the command that `--release` drops, since its author may have added steps; else ""."""
-    command = recorded_options(old.launch.container).command
-    if kept.command or not is_ended(("--command", command), given):
+    recorded = recorded_options(old.launch.container)
+    if kept.command or ended_flag(recorded, given) != "--command":
         return ""
-    return f"`--release` replaces `{redacted(shlex.join(['--command', command]))}`"
+    return f"`--release` replaces `{redacted(shlex.join(['--command', recorded.command]))}`"
 
 
 def _of_sandbox(options: ProjectOptions, old: Entry, files: Collection[str]) -> ProjectOptions:
@@ -126,7 +126,7 @@ def _of_container(options: ProjectOptions, old: Entry) -> ProjectOptions:
     if not options.choices.task:
         options = replace(options, route=options.route or old.launch.route)
     if not (options.command or options.arguments or options.web):
-        command = "" if is_ended(("--command", recorded.command), options) else recorded.command
+        command = "" if ended_flag(recorded, options) == "--command" else recorded.command
         options = replace(options, command=command, arguments=recorded.arguments)
     if is_image(options.path):
         return options

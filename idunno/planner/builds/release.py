@@ -47,17 +47,30 @@ def release_findings(build: Build, options: ProjectOptions) -> Iterator[Finding]
     if (procfile := build.procfile) is None:
         if options.release:
             yield Finding.plain("`--release` runs nothing, because the app has no Procfile: `--no-release` ends it")
-    elif may_be_copied(options.command) and procfile.command:
-        yield from _of_copy(build, procfile, options.command)
+    elif _looks_copied(procfile, options):
+        yield from _of_copy(build, procfile, options)
     elif procfile.release and not options.release and procfile.release not in options.command:
         yield _unrun(build, procfile)
 
 
-def _of_copy(build: Build, procfile: Recipe, command: str) -> Iterator[Finding]:
+def _looks_copied(procfile: Recipe, options: ProjectOptions) -> bool:
+    """A user may also write `A && B`. It is no copy if the Procfile has no step to copy, or if the
+    switch runs that step."""
+    if not (procfile.command and may_be_copied(options.command)):
+        return False
+    if options.release:
+        return bool(procfile.release) and f"{as_step(procfile.release)} && " in options.command
+    return bool(procfile.release) or options.command.endswith(f" && {as_step(procfile.command[-1])}")
+
+
+def _of_copy(build: Build, procfile: Recipe, options: ProjectOptions) -> Iterator[Finding]:
     directory = posixpath.dirname(procfile.source) if build.written is not None else ""
     web = procfile.command[-1].strip()
-    if command not in (web, copied_command(directory, procfile.release, web)):
-        how = "to follow it, deploy with `--release` and without `--command`"
+    if options.release:
+        how = "take it out there, or drop `--command` with `--reset-options`"
+        yield Finding(Kind.COMMAND, procfile.source, f"its `release` runs twice, since `--command` has it too: {how}")
+    elif options.command not in (web, copied_command(directory, procfile.release, web)):
+        how = "if that is an old copy of its lines, deploy with `--release` and without `--command`"
         yield Finding(Kind.COMMAND, procfile.source, f"it differs from `--command`, which runs in its place: {how}")
 
 

@@ -67,13 +67,12 @@ def may_be_copied(command: str) -> bool:
     return " && " in re.sub(r"^cd ('[^']*'|\S+) && ", "", command)
 
 
-def is_ended(flag: tuple[str, str], options: ProjectOptions) -> bool:
-    """Whether a deploy drops this flag of the serving version on purpose. `--release` takes the
-    place of a command that was copied from the Procfile."""
-    name, value = flag
-    if name == RELEASE:
-        return options.release is False
-    return name == "--command" and bool(options.release) and may_be_copied(value)
+def ended_flag(recorded: ProjectOptions, options: ProjectOptions) -> str:
+    """The flag of the serving version that a deploy drops on purpose, or "". The first `--release`
+    takes the place of a command that was copied from the Procfile."""
+    if options.release is False:
+        return RELEASE
+    return "--command" if options.release and not recorded.release and may_be_copied(recorded.command) else ""
 
 
 def dropped_counts(old: WorkerCounts, new: WorkerCounts, of_name: WorkerCounts) -> list[Dropped]:

@@ -111,6 +111,21 @@ def test_a_copied_command_warns_once_the_procfile_differs_until_the_switch_repla
     assert following.launch.container.flags == (("--release", ""),)
 
 
+@BUILDS
+def test_a_chain_of_the_user_is_no_copy_and_stays_when_the_switch_is_repeated(own, programs):
+    chain = "python prepare && gunicorn other"
+    assert not Version(procfile("") | own, command=chain).warned("Procfile")
+    first = Version(procfile(), command=chain, release=True)
+    for version in (first, Version({}, first), Version({}, first, release=True)):
+        assert version.start(programs) == ["migrate", "python prepare", "gunicorn other"]
+        assert not version.warned("Procfile")
+
+
+@BUILDS
+def test_a_copy_beside_the_switch_warns(own):
+    assert Version(procfile() | own, command=COPIED, release=True).warned("Procfile")
+
+
 def test_the_release_is_refused_where_it_cannot_run_or_would_be_published():
     with pytest.raises(InvalidArgument, match="--release"):
         plan_container("image:nginx", ProjectOptions(release=True), lambda name, path: "")
