@@ -44,7 +44,7 @@ class ContainerStart:
         self.replacement, self.secrets = self._with_private_values(declared)  # it replaces ENTRYPOINT and CMD
         self.command = declared or (*(config.entrypoint or ()), *(config.cmd or ()))
         if options.release and build is not None and build.written is None and self.command:
-            released = with_release(build, self.replacement or self.command)
+            released = with_release(build, self.replacement or self.command, options)
             self.replacement = self.replacement if released == self.command else released
         self._recipe = replace(
             build.recipe if build else Recipe("the image", "image"),

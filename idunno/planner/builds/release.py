@@ -21,8 +21,9 @@ from idunno.planner.starts.recipes import Recipe
 from idunno.planner.starts.shell import Words
 
 _VARIABLE: Final = re.compile(r'"?\$(\w+|\{\w+\})"?')
+_USER_WITH_VARIABLE: Final = re.compile(r"(?<=://)[^\s/:@]+:\*\*\*(?=@)")
 _WHEN: Final = "it then runs at every start of every process, so it must be safe to repeat"
-_HIDE_CREDENTIALS: Final = "move its credentials into `--secret`"
+_HIDE_CREDENTIALS: Final = "move their credentials into `--secret`"
 
 
 def web_for_own_image(build: Build) -> Words:
@@ -31,15 +32,17 @@ def web_for_own_image(build: Build) -> Words:
     return procfile.command if procfile is not None and _lacks_start(build) else ()
 
 
-def with_release(build: Build, command: Words) -> Words:
-    """`command` of the project's own image, after the release. Raises InvalidArgument."""
-    if (procfile := build.procfile) is None or not procfile.release:
-        return command
-    if _has_credentials(procfile.release):
+def with_release(build: Build, command: Words, options: ProjectOptions) -> Words:
+    """`command` of the project's own image, after the release. Every user can read the result,
+    unlike the image. Raises InvalidArgument."""
+    release = build.procfile.release if build.procfile else ""
+    is_of_project = not (options.command or options.arguments) and (release or web_for_own_image(build))
+    if _has_credentials(release, *(command if is_of_project else ())):
         raise InvalidArgument(
-            f"{procfile.source}: every user could read its `release` in the container's command: {_HIDE_CREDENTIALS}"
+            f"with `--release`, every user can read the release and the server's command: {_HIDE_CREDENTIALS}; "
+            "if the server's command only seems to have one, repeat it with `--command`"
         )
-    return after_steps([as_step(procfile.release)], command)
+    return after_steps([as_step(release)] if release else [], command)
 
 
 def release_findings(build: Build, options: ProjectOptions) -> Iterator[Finding]:
@@ -79,8 +82,8 @@ def _unrun(build: Build, procfile: Recipe) -> Finding:
     if build.written is None:
         if build.recipe.entrypoint or build.service.entrypoint or build.service.command:
             how, remedy = "add `--release` if the image's own start lacks it", Remedy()
-        elif _has_credentials(procfile.release):
-            how, remedy = f"{_HIDE_CREDENTIALS}, and add `--release`", Remedy()
+        elif _has_credentials(procfile.release, *(build.recipe.command or procfile.command)):
+            how, remedy = f"`--release` would show it and the server's command, so first {_HIDE_CREDENTIALS}", Remedy()
     return Finding(Kind.COMMAND, procfile.source, f"`release` is not run: {how}; {_WHEN}", remedy, "release")
 
 
@@ -88,6 +91,7 @@ def _lacks_start(build: Build) -> bool:
     return build.written is None and not any(one.command or one.entrypoint for one in (build.recipe, build.service))
 
 
-def _has_credentials(line: str) -> bool:
-    literal = _VARIABLE.sub("***", line)  # a variable is no value
+def _has_credentials(*words: str) -> bool:
+    literal = _VARIABLE.sub("***", " ".join(words))  # a variable is no value
+    literal = _USER_WITH_VARIABLE.sub("***", literal)
     return redacted(literal) != literal

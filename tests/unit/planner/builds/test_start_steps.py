@@ -133,6 +133,21 @@ def test_the_release_is_refused_where_it_cannot_run_or_would_be_published():
         Version(procfile("migrate pg://me:sesame@db") | {"Dockerfile": IMAGE}, release=True)
 
 
+@pytest.mark.parametrize(
+    ("files", "start"),
+    [(procfile(), 'CMD ["serve", "URL"]'), (procfile(web="serve URL"), ""), (procfile("", "serve URL"), "")],
+)
+def test_the_switch_does_not_publish_a_credential_in_the_command_of_the_server(files, start):
+    def with_url(url):
+        texts = files | {"Dockerfile": f"FROM python\nCOPY . .\n{start}"}
+        return {name: text.replace("URL", url) for name, text in texts.items()}
+
+    assert not any(one.remedy.release for one in Version(with_url("pg://me:sesame@db")).findings)
+    with pytest.raises(InvalidArgument, match="--secret"):
+        Version({}, release=True)
+    assert Version(with_url("pg://me:$PASSWORD@db"), release=True).launch.container.command
+
+
 WSGI = """import os
 from django.core.wsgi import get_wsgi_application
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "shop.settings")
