@@ -60,9 +60,9 @@ def with_static_files(project: Project, serving: Serving) -> Serving:
         settings = settings._replace(may_have_root=True, words=settings.words | {"whitenoise.middleware."})
 
     is_collected = _is_collected(project, serving)
-    if settings.is_remote:
+    if settings.may_be_remote:  # nobody has asked for an upload at each start
         if not is_collected:
-            project.warn(f"{settings.module}: its static files are on another host, so run `{_COLLECT}` yourself")
+            project.warn(f"{settings.module}: its static files may be on another host: run `{_COLLECT}` yourself")
         return serving
     if why := _why_missing(settings, code, serving):
         text = f"static files, such as the admin's stylesheets, will be missing, because {why}"

@@ -57,7 +57,7 @@ class StaticSettings(NamedTuple):
     may_have_root: bool
     may_debug: bool
     may_use_finders: bool  # WhiteNoise then reads the apps' own folders
-    is_remote: bool  # `collectstatic` uploads them, or pages name another host
+    may_be_remote: bool  # `collectstatic` uploads them, or pages name another host
     words: frozenset[str]  # all its strings, since lists such as MIDDLEWARE are not followed
 
 
@@ -75,13 +75,13 @@ def static_settings(code: Code, environment: Mapping[str, str]) -> StaticSetting
         may_have_root=any(names.get("STATIC_ROOT", [])),
         may_debug=any(map(_is_true, debug)),
         may_use_finders=any(map(_is_true, names.get("WHITENOISE_USE_FINDERS", debug))),
-        is_remote=_all_match(_REMOTE_STORAGE, backends) or _all_match(_REMOTE_URL, names.get("STATIC_URL", [])),
+        may_be_remote=_any_match(_REMOTE_STORAGE, backends) or _any_match(_REMOTE_URL, names.get("STATIC_URL", [])),
         words=frozenset(one for one in constants if isinstance(one, str)),
     )
 
 
-def _all_match(pattern: re.Pattern[str], values: Values) -> bool:
-    return bool(values) and all(isinstance(one, str) and pattern.search(one) for one in values)
+def _any_match(pattern: re.Pattern[str], values: Values) -> bool:
+    return any(isinstance(one, str) and pattern.search(one) for one in values)
 
 
 def default_settings(code: Code) -> list[str]:

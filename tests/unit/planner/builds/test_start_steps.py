@@ -8,6 +8,7 @@ import pytest
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.findings import Kind
+from idunno.models.hosted.access import Access
 from idunno.models.kinds.launch import Entry
 from idunno.planner.builds.launches import expected_config
 from idunno.planner.builds.plans import plan_container
@@ -191,6 +192,18 @@ def test_django_collects_its_static_files_once_or_says_why_they_are_missing(
     version = Version(django(settings, procfile), release="release" in procfile)
     assert version.start(programs)[:-1] == [COLLECT] * collections
     assert any("shop/settings.py" in str(one) for one in version.findings) == is_warned
+
+
+def test_nothing_is_collected_if_a_secret_decides_whether_that_uploads(programs):
+    storages = """import os
+STATICFILES_STORAGE = "whitenoise.storage.CompressedManifestStaticFilesStorage"
+if os.environ.get("USE_S3") == "TRUE":
+    STATICFILES_STORAGE = "storages.backends.s3.S3Storage"
+"""
+    assert Version(django(APPS + ROOT + WHITENOISE + storages)).start(programs) == [COLLECT, "gunicorn shop.wsgi"]
+    version = Version({}, access=Access(secrets=("USE_S3",)))
+    assert version.start(programs) == ["gunicorn shop.wsgi"]
+    assert any("shop/settings.py" in str(one) for one in version.findings)
 
 
 def test_they_are_collected_with_the_servers_settings_and_a_failure_does_not_stop_it(programs):
