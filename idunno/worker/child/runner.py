@@ -87,7 +87,7 @@ class ChildRunner:
         self._cpu_use: CpuUse | None = None
         self._own: OwnFolder | None = None  # if its changes count
         if channel is not None:
-            channel.memory_bytes = lambda: self.memory_bytes
+            channel.memory_bytes = lambda: self.memory_bytes + self.command_bytes
 
     # -- the process -------------------------------------------------------------------------------
 
@@ -103,6 +103,10 @@ class ChildRunner:
     def memory_bytes(self) -> int:
         usage = self._sandbox.container_usage()
         return allocated_bytes(self.pid) + usage.memory_bytes - usage.command_bytes
+
+    @property
+    def command_bytes(self) -> int:
+        return self._sandbox.container_usage().command_bytes
 
     @property
     def commands(self) -> ContainerCommands | None:

@@ -91,7 +91,7 @@ class ProcessChannel:
         self.number = next(_NUMBERS)
         self.model, self.version = "", 0
         self.pid, self.loaded_s = 0, 0.0  # once it has loaded, by the loop's clock
-        self.memory_bytes: Callable[[], int] = int  # of the process, with its container
+        self.memory_bytes: Callable[[], int] = int  # of the process, with its container and commands
         self.signature: Signature | None = None
         self.gateways, self._process = packets.pair()
         self._page = memory_file("idunno-activity")

@@ -169,7 +169,7 @@ class ModelLoader:
         """The usage of each model that has a process, or has lost one."""
         sizes = Counter[str]()
         for key in self.memory.resident:
-            sizes[key[0]] += sum(runner.memory_bytes for runner in self._hosts[key].processes.runners)
+            sizes[key[0]] += sum(one.memory_bytes + one.command_bytes for one in self._hosts[key].processes.runners)
         return {model: ModelUsage(sizes[model], self.restarts[model]) for model in (*sizes, *self.restarts)}
 
     def unregister(self, key: Key, host: ModelHost) -> None:

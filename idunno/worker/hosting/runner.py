@@ -102,6 +102,11 @@ class Runner(Protocol):
         ...
 
     @property
+    def command_bytes(self) -> int:
+        """What its commands have allocated. Users see the sum of both."""
+        ...
+
+    @property
     def commands(self) -> ContainerCommands | None:
         """Those of `idunno exec`; None: it has no container."""
         ...

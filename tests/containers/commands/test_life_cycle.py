@@ -1,5 +1,8 @@
 """A command beside the app's limits, copies, sleep, deploys and failures."""
 
+import json
+import urllib.request
+
 import pytest
 
 from idunno.base.errors import Conflict, Unconfirmed
@@ -33,6 +36,20 @@ def test_the_zombies_of_a_command_with_too_many_processes_do_not_end_the_app(new
     assert int(app.sh("sleep 1; ps -o stat | grep -c Z").stdout) > 2000
     assert app.identity() == before
     app.admin.undeploy(app.name)
+
+
+def test_the_memory_that_users_see_has_that_of_commands(app):
+    def shown():
+        gateway = app.cluster.members()[0]["http"]
+        with urllib.request.urlopen(f"http://{gateway}/api/models/{app.name}/page", timeout=30) as response:
+            processes = json.load(response)["processes"]
+        return sum(app.admin.footprints()[app.name].memory.values()), sum(one["memory"] for one in processes)
+
+    before = max(shown())
+    with app.start("(head -c 50000000 /dev/zero; cat) | tail > /dev/null") as command:
+        until(lambda: min(shown()) > before + 40e6, "the command's memory")
+        command.stdin.close()
+    until(lambda: max(shown()) < before + 10e6, "its end")
 
 
 def test_a_copy_during_a_command_is_busy_and_the_command_goes_on(app, tmp_path):

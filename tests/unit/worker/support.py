@@ -121,6 +121,8 @@ class Scheduler:
 class FakeRunner:
     """A process whose tasks end when the test says so."""
 
+    command_bytes = 0
+
     def __init__(self, world: Processes) -> None:
         self.world, self.alive, self.is_closed = world, True, False
         self.last_request_s, self.cores_used, self.task_threads = 0.0, world.cores_used, 0
