@@ -48,9 +48,10 @@ def test_layers_are_sent_once_private_and_removed(cluster, gateway, engine, tmp_
         before = client.status()
         client.deploy("layers-b", saved(engine, tmp_path, "two"), told=told.append)
         after, taken = client.status(), client.footprints()["layers-b"]
-        assert after.stored_bytes["models"] - before.stored_bytes["models"] == taken.disk
-        assert 0 < after.unique_model_bytes - before.unique_model_bytes <= taken.disk - taken.disk_shared
-        assert after.unique_bytes - before.unique_bytes < taken.disk_shared
+        assert after.stored_bytes["models"] - before.stored_bytes["models"] == taken.stored
+        assert 0 < after.unique_model_bytes - before.unique_model_bytes <= taken.stored - taken.stored_shared
+        assert after.unique_bytes - before.unique_bytes < taken.stored_shared
+        assert [*taken.on_workers.values()] == [pytest.approx(taken.stored, rel=0.1)]
         page = requests.get(f"{gateway}/api/models/layers-b/page", timeout=60).json()
         assert {row["node"]: row["memory"] for row in page["processes"]} == pytest.approx(taken.memory, rel=0.1)
         assert any("sending 1 of" in line for line in told), told

@@ -108,7 +108,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
             *fetched,
             *_processes(app),
             *hints.thread_lines(parts.threads),
-            *footprints.lines(footprint, has_volume=bool(config.volumes)),
+            *footprints.lines(footprint, has_image=container is not None, has_volume=bool(config.volumes)),
             *life_cycle.end_lines(ended),
             *canary.lines(judged),
             *drift.lines(days),

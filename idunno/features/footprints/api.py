@@ -15,8 +15,14 @@ class Footprint(msgspec.Struct, AsDataclass, frozen=True):
 
     memory: dict[str, int] = {}  # of its processes, by node
     memory_unknown: list[str] = []  # its workers that are down, slow or of an earlier release
-    disk: int = 0  # one copy of its versions and its volume's copies; what they share counts once
-    disk_shared: int = 0  # the part of `disk` that other deployments have too
+    stored: int = 0  # one copy of its versions and its volume's copies; what they share counts once
+    stored_shared: int = 0  # the part of `stored` that other deployments have too
+    on_workers: dict[str, int] = {}  # its unpacked images, and its volume at the last copy, by node
+
+    @property
+    def disk(self) -> int:
+        """`stored` and `on_workers` together."""
+        return self.stored + sum(self.on_workers.values())
 
 
 class AskFootprints(msgspec.Struct, frozen=True):

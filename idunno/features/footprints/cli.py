@@ -33,7 +33,7 @@ def disk_cell(footprint: Footprint | None) -> str:
     return "?" if footprint is None else render.size(footprint.disk)
 
 
-def lines(footprint: Footprint | None, *, has_volume: bool) -> Iterator[str]:
+def lines(footprint: Footprint | None, *, has_image: bool, has_volume: bool) -> Iterator[str]:
     if footprint is None:
         return
     nodes = [f"{render.size(size)} on {node}" for node, size in footprint.memory.items()]
@@ -45,6 +45,11 @@ def lines(footprint: Footprint | None, *, has_volume: bool) -> Iterator[str]:
         else f"  memory: {some_of(nodes) or 'none'}"
     )
     what = "its versions and the copies of its volume" if has_volume else "its versions"
-    yield f"  disk: {disk_cell(footprint)} for {what}, before replication"
-    if footprint.disk_shared:
-        yield f"  other deployments share {render.size(footprint.disk_shared)} of that"
+    yield f"  disk: {disk_cell(footprint)}"
+    yield f"    {render.size(footprint.stored)} in the file store for {what}, before replication"
+    if footprint.stored_shared:
+        yield f"    other deployments share {render.size(footprint.stored_shared)} of that"
+    if footprint.on_workers:
+        disks = some_of([f"{render.size(size)} on {node}" for node, size in footprint.on_workers.items()])
+        parts = ["unpacked image"] * has_image + ["volume"] * has_volume
+        yield f"    {disks} for its {' and '.join(parts) or 'former image or volume'}"

@@ -1,6 +1,6 @@
-"""Gathers the memory of deployments from their workers, and adds what the file store holds of them.
+"""Gathers the memory of deployments from their workers, and adds what they take of disks.
 
-Rule 1: it needs no quorum, and reads only running totals.
+Rule 1: it needs no quorum, and never scans the file store.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import msgspec
 
 from idunno.base.ids import NodeId
 from idunno.features.footprints.api import FOOTPRINTS, AskFootprints, Footprint, Footprints
+from idunno.features.footprints.core import worker_disks
 from idunno.node.system.context import NodeContext
 from idunno.wire.calls import Call, Empty, Method, Role
 from idunno.worker.hosting.loads import ModelUsage
@@ -53,6 +54,7 @@ def serve_footprints(node: NodeContext, usage: Callable[[], Mapping[str, ModelUs
                     sorted(map(roster.name, workers[model] - reports.keys())),
                     stored.bytes_of(model),
                     stored.shared_bytes_of(model),
+                    worker_disks(node.machine, model),
                 )
                 for model in models
             }

@@ -6,15 +6,23 @@ from types import SimpleNamespace
 import pytest
 
 from idunno.base.errors import Incompatible, NotFound
+from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.names import model_directory
-from idunno.coordinator.state_machine.schema.records import Block, VersionRecord
+from idunno.coordinator.state_machine.schema.records import Block, ModelFile, VersionRecord
+from idunno.coordinator.state_machine.schema.volumes import OpenVolume
 from idunno.coordinator.state_machine.state.usage import Usage
 from idunno.features.footprints import cli
 from idunno.features.footprints.api import FOOTPRINTS, AskFootprints, Footprint
+from idunno.features.footprints.core import worker_disks
 from idunno.features.footprints.service import serve_footprints
+from idunno.models.hosted.needs import ContainerSupport, Needs
+from idunno.models.images.paths import layer_path
 from idunno.worker.hosting.loads import ModelUsage
 from tests.support.fake_cluster import node_context
-from tests.support.state_machine import World
+from tests.support.samples.container_worlds import world_with
+from tests.support.state_machine import N1, SYSTEM, World, block
+from tests.unit.features.config.support import change
+from tests.unit.features.volumes.support import by_holder, copy
 
 
 def test_a_block_counts_once_while_versions_and_models_come_and_go():
@@ -66,3 +74,22 @@ async def test_memory_comes_from_the_workers_and_a_silent_one_is_unknown():
     assert await asked("b") == {"b": b}
     with pytest.raises(NotFound):
         await asked("c")
+
+
+def test_a_worker_has_the_layers_in_use_once_and_a_holder_the_volume():
+    def deploy(*layers):
+        versions = {one: world.put(f"layers/{one}", one) for one in layers}
+        files = tuple(ModelFile(layer_path(one), f"layers/{one}", versions[one], 10, (block(one),)) for one in layers)
+        command = c.Deploy("m", "web", files, 0, 0, 1_000, 0, 0, (N1,), needs=Needs(container="amd64"))
+        world.do(c.ReportWorker("m", world.do(command, request="-".join(layers)).version, N1), SYSTEM)
+
+    world = world_with(*[ContainerSupport("all", "amd64")] * 3)
+    name = world.machine.roster.name(N1)
+    world.do(change(volumes=("data",)))
+    deploy("base", "code")
+    assert worker_disks(world.machine, "m") == {name: 20}
+    deploy("base", "packages", "edit")
+    assert worker_disks(world.machine, "m") == {name: 30}
+    by_holder(world, OpenVolume)
+    copy(world)
+    assert worker_disks(world.machine, "m") == {name: 40}

@@ -102,8 +102,9 @@ class ModelRow(msgspec.Struct, frozen=True, kw_only=True):
     error_rate: float | None = None  # the share of faults in those that were not rejected
     rejected: int = 0  # by the caller's fault
     memory: int | None = None  # of all its processes
-    disk: int = 0  # as in Footprint
-    disk_shared: int = 0
+    stored: int = 0  # these three as in Footprint
+    stored_shared: int = 0
+    on_workers: int = 0
     restarts: int = 0
     rollback_to: int = 0  # the version that serves after a rollback; 0: there is none
     problems: list[Attention] = []

@@ -33,6 +33,7 @@ from idunno.features.dashboard.core.snapshot import (
 from idunno.features.dashboard.core.traffic import Traffic, together
 from idunno.features.dashboard.service.datasets import dataset_row, shown_runs
 from idunno.features.dashboard.service.vitals import Vitals
+from idunno.features.footprints.core import worker_disks
 from idunno.features.schedules.api import ScheduleInfo
 from idunno.formats import ensembles
 from idunno.gateway.inference.core.stats import BOUNDS_S
@@ -153,8 +154,9 @@ class Rows:
                     error_rate=online.faults / max(1, online.requests - online.rejected) if online else None,
                     rejected=online.rejected if online else 0,
                     memory=memory.get(model),
-                    disk=machine.namespace.usage.models.bytes_of(model),
-                    disk_shared=machine.namespace.usage.models.shared_bytes_of(model),
+                    stored=machine.namespace.usage.models.bytes_of(model),
+                    stored_shared=machine.namespace.usage.models.shared_bytes_of(model),
+                    on_workers=sum(worker_disks(machine, model).values()),
                     restarts=restarts[model],
                     problems=shortened(issues[model]) if model in issues else [],
                     rollback_to=target if target > 0 and machine.registry.version(model, target) else 0,

@@ -53,7 +53,7 @@ const Details = part((redraw, signal) => {
     const incident = html`<div class="health"><div><h3>Health</h3><dl><dt>Errors</dt><dd>${m.requests > m.rejected ? html`${Errors(m)} of ${many(m.requests - m.rejected, 'request')}` : 'none'} in the last minute</dd>
       ${m.rejected > 0 && html`<dt>Bad requests</dt><dd>${count(m.rejected)} (refused, or failed by their own rows)</dd>`}
       <dt>Memory</dt><dd>${memoryOf(m)}</dd>
-      <dt>Disk</dt><dd>${bytes(m.disk)}${m.disk_shared > 0 && `, of which other models share ${bytes(m.disk_shared)}`}</dd>
+      <dt>Disk</dt><dd>${bytes(m.stored + m.on_workers)}${m.on_workers > 0 && `, with ${bytes(m.on_workers)} on its workers`}${m.stored_shared > 0 && `; other models share ${bytes(m.stored_shared)} in the file store`}</dd>
       <dt>Restarts</dt><dd>${count(m.restarts)}${m.restarts > 0 && ', after a crash or a kill'}</dd></dl>
       ${owns && you.role !== 'reader' && Actions({ m })}</div>
       <div><h3>Log</h3>${owns ? Log({ model: m.model, tick: Math.floor(now / 3) }) : html`<p class="note">Its owners and admins can read the log, restart it, stop it and roll it back.${!you.name && html` Sign in with <code>idunno dashboard</code>.`}</p>`}</div></div>`
