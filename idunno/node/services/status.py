@@ -290,7 +290,7 @@ class StatusService:
             view={member.node: member for member in self._membership.view()},
             files=machine.namespace.files,
             stored_bytes=dict(machine.namespace.usage.by_kind),
-            unique_bytes=machine.references.total_bytes + machine.namespace.usage.small_bytes,
+            unique_bytes=machine.namespace.usage.unique_bytes(machine.references.total_bytes),
             unique_model_bytes=machine.namespace.usage.models.total,
             stopped=stopped,
             streams_at_rest=streams_at_rest(machine, streams),

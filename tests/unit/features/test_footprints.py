@@ -4,6 +4,7 @@ import random
 from types import SimpleNamespace
 
 import pytest
+from blake3 import blake3
 
 from idunno.base.errors import Incompatible, NotFound
 from idunno.coordinator.state_machine.schema import commands as c
@@ -20,7 +21,7 @@ from idunno.models.images.paths import layer_path
 from idunno.worker.hosting.loads import ModelUsage
 from tests.support.fake_cluster import node_context
 from tests.support.samples.container_worlds import world_with
-from tests.support.state_machine import N1, SYSTEM, World, block
+from tests.support.state_machine import N1, SYSTEM, World, block, machine_from, snapshot_of
 from tests.unit.features.config.support import change
 from tests.unit.features.volumes.support import by_holder, copy
 
@@ -42,6 +43,16 @@ def test_a_block_counts_once_while_versions_and_models_come_and_go():
         for name, own in sizes.items():
             others = set().union(*(theirs for other, theirs in sizes.items() if other != name))
             assert (usage.models.bytes_of(name), usage.models.shared_bytes_of(name)) == (sum(own), sum(own & others))
+
+
+def test_a_small_file_of_a_version_counts_once_also_after_a_snapshot():
+    world, name, content = World.newest(), f"{model_directory('m')}1/model.py", b"0123456789"
+    stored = Block(blake3(content).hexdigest(), len(content))
+    world.do(c.PutSmall("put", name, stored.block, content))
+    world.do(c.Deploy("m", "python", (ModelFile("model.py", name, 1, 10, (stored,)),), 0, 0, 1_000, 0, 0, (N1,)))
+    world.put("a")
+    for machine in (world.machine, machine_from(snapshot_of(world.machine))):
+        assert machine.namespace.usage.unique_bytes(machine.references.total_bytes) == 20
 
 
 async def test_memory_comes_from_the_workers_and_a_silent_one_is_unknown():

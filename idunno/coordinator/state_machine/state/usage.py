@@ -22,6 +22,12 @@ class Usage:
     def of_job(self, job: str) -> int:
         return self._by_job.get(job, 0)
 
+    def unique_bytes(self, block_bytes: int) -> int:
+        """Of everything. `block_bytes`: of all referenced blocks. Those have the small files of
+        deployed versions too, so the sum of the parts is the upper bound."""
+        parts = sum(self.by_kind.values()) - self.by_kind["models"] + self.models.total
+        return min(parts, block_bytes + self.small_bytes)
+
     def count(self, name: str, versions: Iterable[VersionRecord], sign: int) -> None:
         """Add these versions of a file (1), or take them out (-1)."""
         size, model = 0, model_of(name) if name.startswith(MODELS) else None
