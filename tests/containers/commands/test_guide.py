@@ -111,7 +111,7 @@ def test_the_guide(python311, tmp_path):
         until(lambda: re.search(r"(?s)shop/urls\.py.*TypeError", errors()), "the traceback")
 
         shell(re.search(r"`(idunno config .*?)`", TRAINING)[1])
-        login = cluster.command("token", "new", "--ci", "ci", "--model", "api").strip()
+        login = cluster.command(*re.search(r"`idunno (token .*?)`", TRAINING)[1].split()).strip()
         home = write_files(tmp_path / "home", {".idunno-ci": f"export IDUNNO_LOGIN={login}\n"})
         assert block(TRAINING, "sh") in block(TRAINING, "text")
         assert train(r"9\n11\n") == "10.0"
