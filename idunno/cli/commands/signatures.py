@@ -260,7 +260,7 @@ def _heading(found: ModelSignature, info: ModelInfo, why: str) -> Iterator[str]:
 
 
 def _batching(found: ModelSignature) -> Iterator[str]:
-    if found.kind == WEB:  # its policy is about the runner's calls, which the app does not see
+    if found.kind == WEB and not found.is_engine:  # the policy is about calls that the app does not see
         yield "  none: the app gets one HTTP request for each request, and for each row of a job"
         return
     policy = found.batching

@@ -7,6 +7,7 @@ from unittest.mock import AsyncMock, Mock
 import msgspec
 import pytest
 
+from idunno.cli.commands.signatures import _batching
 from idunno.features.execution.api import ModelParts
 from idunno.models import model_toml
 from idunno.models.hosted.execution import BLOCKED_LOOP, REPEATED_LOAD, Hint, ModelPart
@@ -57,6 +58,12 @@ def test_the_page_says_what_is_done_to_inputs_and_who_says_so(idunno: Terminal) 
         "  a call may take 60 s",
         "`idunno models dog --toml` prints this as a model.toml, which you can edit",
     ]
+
+
+@pytest.mark.parametrize(("endpoints", "is_batched"), [((), False), (("embeddings",), True)])
+def test_an_engine_in_a_container_gets_batches_unlike_an_app(endpoints, is_batched) -> None:
+    found = Signature(kind="web", inputs=SIGNATURE.inputs, outputs=(), batched=True, port=8000, endpoints=endpoints)
+    assert ("rows are batched" in "".join(_batching(found))) == is_batched
 
 
 def test_each_part_has_its_share_of_the_time_and_how_it_ran(idunno: Terminal, monkeypatch) -> None:
