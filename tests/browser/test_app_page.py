@@ -63,8 +63,11 @@ def cluster(tmp_path_factory):
             admin.set_secret("TOKEN", SECRET)
             admin.set_config("shop", env={"A": MARKUP, "B": "1"}, secrets=["TOKEN"], hosts=["shop.example.com"])
         cluster.command("deploy", "shop", str(folder), "--web", "app:app", "--env", "B=2")
-        for path in (f"{PATH}?card=4111", f"/orders/{SECRET}", "/talk"):
+        for path in (f"{PATH}?card=4111", f"/orders/{SECRET}"):
             send(cluster, "GET", f"/web/shop{path}")
+        # Prints in the same read as a traceback would count as its message.
+        until(lambda: log_of(cluster).count("KeyError: ") == log_of(cluster).count(" 500 in ") == 2, "both errors")
+        send(cluster, "GET", "/web/shop/talk")
         yield cluster
 
 
