@@ -298,7 +298,8 @@ class Command(click.Command):
     """A command or group with an example and the common options. A top-level one also has a
     `section` and a `brief` for `idunno --help`. `example` may have several lines. `headings` has
     the flags that its help lists under each heading. `if_named`, for a command without arguments,
-    says what to run for one deployment, with `{name}` for that."""
+    says what to run for one deployment, with `{name}` for that. `instead_of` has advice for the
+    options of similar tools."""
 
     def __init__(
         self,
@@ -309,9 +310,10 @@ class Command(click.Command):
         brief: str = "",
         headings: Mapping[str, Sequence[str]] | None = None,
         if_named: str = "",
+        instead_of: Mapping[str, str] | None = None,
         **attributes: Any,
     ) -> None:
-        self._if_named = if_named
+        self._if_named, self.instead_of = if_named, instead_of or {}
         self.examples, self.section, self.headings = example.splitlines(), section, headings or {}
         title = "Examples:" if len(self.examples) > 1 else "Example:"
         epilog = "\n  ".join([f"\b\n{title}", *self.examples])

@@ -27,7 +27,7 @@ from idunno.base.garbage import lasting
 from idunno.base.ids import check_no_login
 from idunno.base.os_errors import reason
 from idunno.cli.common import render
-from idunno.cli.common.options import settings
+from idunno.cli.common.options import Command, settings
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -149,6 +149,8 @@ def report_failure(error: Exception, arguments: list[str], where: str) -> int:
 
 def _option_hint(error: click.NoSuchOption, ctx: click.Context, arguments: list[str]) -> str:
     """For `-w`, the long options that start with w. Otherwise, how to pass it as an argument."""
+    if isinstance(ctx.command, Command) and error.option_name in ctx.command.instead_of:
+        return f"; {ctx.command.instead_of[error.option_name]}"
     if error.possibilities:  # click suggests them itself
         return ""
     name, params = error.option_name, ctx.command.get_params(ctx)

@@ -26,6 +26,10 @@ if TYPE_CHECKING:
     example="idunno exec api -- python manage.py createsuperuser\n"
     "idunno exec api -- sh\n"
     "idunno exec rag -- python ingest.py - < documents.jsonl",
+    instead_of={
+        **dict.fromkeys(("-i", "-t"), "leave out -i and -t: the command gets your input and your terminal"),
+        **dict.fromkeys(("-e", "--env"), "set a variable with `idunno exec NAME -- env KEY=VALUE COMMAND`"),
+    },
 )
 @click.argument("name", type=MODEL)
 @click.argument("words", type=Text(empty=True), nargs=-1, metavar="-- COMMAND...")

@@ -42,7 +42,8 @@ def program_of(words: Sequence[str]) -> str:
 
 
 def version_for(machine: ClusterStateMachine, actor: Actor, model: str) -> ModelRecord:
-    """The serving version, in which this caller may try a command. Raises IdunnoError."""
+    """The serving version, which may still be loading. Raises IdunnoError unless this caller may
+    try a command in it."""
     version = machine.registry.get(model)
     _check_owner(machine, actor, model)
     if not version.needs.container:
@@ -54,7 +55,10 @@ def version_for(machine: ClusterStateMachine, actor: Actor, model: str) -> Model
         )
     if version.configured.is_stopped:
         raise Conflict(f"{model} does not run, because {stopped_reason(version)}")
-    return machine.registry.serving(model)
+    if version.state == "failed" or version.unloaded_by:
+        files = "; `idunno volume get` and `put` reach its files" if version.configured.has_volume else ""
+        raise Conflict(f"{model} has no running container: see `idunno models {model}` for the reason{files}")
+    return version
 
 
 def check_caller(machine: ClusterStateMachine, caller: Actor, container: Container) -> None:

@@ -3,7 +3,7 @@
 For each command, the node sends four descriptors: a packet socket of its own, and the command's
 standard streams. Each packet on that socket is JSON. The node's shutdown of it kills the command.
 
-    node        Run             a signal's number, any number of times
+    node        Run             signals for the reaper (reaper.py)
     supervisor       STARTED                                              Exit
 """
 

@@ -122,7 +122,8 @@ class Enclosure:
         stdin, stdout, stderr = streams
 
         def begin() -> subprocess.Popen[bytes]:
-            return subprocess.Popen(command, stdin=stdin, stdout=stdout, stderr=stderr, env=variables)
+            # In a group of its own, it is not killed with the runner, but with the enclosure.
+            return subprocess.Popen(command, stdin=stdin, stdout=stdout, stderr=stderr, env=variables, process_group=0)
 
         with open(self.namespace("pid"), "rb") as namespace:
             return namespaces.within(namespace.fileno(), begin)

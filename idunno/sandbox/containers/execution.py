@@ -178,8 +178,7 @@ class _Command:
             while reaper.fileno() not in dict(events.poll()):
                 if not (number := self.control.recv(PACKET_BYTES_MAX)):
                     return False
-                for process in self.processes():
-                    send_signal(process, int(number))
+                self.reaper.send_signal(int(number))
         return True
 
     def _count_stragglers(self) -> int:
@@ -189,15 +188,26 @@ class _Command:
         return len(left)
 
     def _kill(self) -> None:
-        deadline_s = time.monotonic() + KILL_S
-        if self.reaper.poll() is None and self.pid_file.exists():  # first, so that it runs no further step
-            send_signal(self.all_processes / self.pid_file.read_text().strip(), signal.SIGKILL)
-        while left := self.processes():
-            if time.monotonic() > deadline_s:
-                raise OSError(f"{len(left)} of its processes did not end within {KILL_S:g} s of their kill")
+        """All are paused first, or one would take the death of another for the end of its input."""
+        deadline_s, paused = time.monotonic() + KILL_S, list[Path]()
+        new = self._first() + self.processes()
+        while new and time.monotonic() < deadline_s:
+            for process in new:
+                send_signal(process, signal.SIGSTOP)
+            paused += new
+            new = list(set(self.processes()).difference(paused))
+        left = paused
+        while left:
             for process in left:
                 send_signal(process, signal.SIGKILL)
             time.sleep(POLL_S)
+            if (left := self.processes()) and time.monotonic() > deadline_s:
+                raise OSError(f"{len(left)} of its processes did not end within {KILL_S:g} s of their kill")
+
+    def _first(self) -> list[Path]:
+        """Its first process, if that still runs. It may have changed its mark."""
+        is_running = self.reaper.poll() is None and self.pid_file.exists()
+        return [self.all_processes / self.pid_file.read_text().strip()] if is_running else []
 
 
 def _marked(processes: Path, marks: set[int]) -> list[Path]:

@@ -21,6 +21,7 @@ from idunno.base.tasks import Tasks, is_set_within
 from idunno.ipc.masking import Mask
 from idunno.sandbox.child.container_usage import Usage, UsageFile
 from idunno.sandbox.child.exec_messages import PACKET_BYTES_MAX, STARTED, Exit, Run
+from idunno.sandbox.child.reaper import END_OF_INPUT
 from idunno.sandbox.volumes.changes import Change
 
 COMMANDS_MAX: Final = 32
@@ -153,10 +154,14 @@ class Command:
             await _readable(self._control.fileno(), asyncio.Event())
 
     def send_signal(self, number: int) -> None:
-        """To all its processes."""
+        """One of those in reaper.py."""
         if not self.has_ended.is_set():
             with suppress(ConnectionError, BlockingIOError):  # it is ending, or has hundreds of them pending
                 self._control.send(b"%d" % number)
+
+    def end_input(self) -> None:
+        self.stdin.file.close()
+        self.send_signal(END_OF_INPUT)
 
     def resize(self, rows: int, columns: int) -> None:
         if self.has_terminal:
@@ -177,7 +182,7 @@ class Command:
         await is_set_within(self.has_ended, KILLED_S)
 
     def close(self) -> None:
-        """Its pipes stay open until it is dead: it would take a cut input for a complete one."""
+        """Its pipes stay open until it is dead, so that none of its processes sees them end."""
         self.kill_for("its caller has left")
         self._is_closed = True
         self._close_if_unused()

@@ -2,6 +2,7 @@
 
 import json
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -74,6 +75,17 @@ def test_a_deploy_ends_a_command_which_is_not_repeated_and_does_not_pass_for_don
     assert app.sh("cat data/runs; echo $RELEASE").stdout == b"once\n2\n"
 
 
+def test_a_command_waits_through_a_deploy_unless_its_timeout_ends_first(app):
+    app.sh("touch data/slow")
+    server = "sh -c 'test -e data/slow && rm data/slow && sleep 4; exec httpd -f -p 8080'"
+    with ThreadPoolExecutor(1) as thread, app.sleeping() as old:
+        deploy = thread.submit(app.deploy, "--command", server, "--env", "RELEASE=3")
+        old.exception(60)
+        assert app.cluster.run("exec", "--timeout", "1", app.name, "true").returncode == 1
+        assert app.sh("echo $RELEASE").stdout == b"3\n"
+        deploy.result()
+
+
 def test_a_command_that_kills_its_container_has_an_unknown_outcome(new_app, engine):
     app = new_app("fragile")
     app.deploy("--command", "sh -c 'httpd -f -p 8080; exit 1'")
@@ -102,11 +114,10 @@ def test_it_wakes_a_sleeper_keeps_it_awake_and_is_refused_by_a_stopped_app(new_a
 @pytest.mark.parametrize("killed", ["entry", "worker"])
 def test_a_killed_node_ends_the_command_with_an_unknown_outcome(app, cluster, killed):
     node = "n1" if killed == "entry" else app.sh("true").node
-    with app.start(f"echo once | tee -a data/{killed}; sleep 999") as command:
+    with app.start(f"echo once | tee -a data/{killed}; read line; echo cut >> data/{killed}") as command:
         assert command.stdout.readline() == b"once\n"
         cluster.kill(node)
         assert command.wait() == 3
     cluster.up()
     # The next command waits for the container.
     assert cluster.command("exec", app.name, "cat", f"data/{killed}", where=str(cluster.directory / node)) == "once\n"
-    until(lambda: not app.sleepers(), "its end")

@@ -68,9 +68,9 @@ def test_input_that_cannot_be_read_does_not_look_like_its_end(app):
         def read(self, size):
             raise OSError("the disk has failed")
 
-    for _ in range(5):
+    for _ in range(10):
         with pytest.raises(Unconfirmed, match="the disk has failed"):
-            app.sh("read line; echo > /tmp/complete", stdin=Broken())
+            app.sh("cat | { read line; echo > /tmp/complete; }", stdin=Broken())
     assert app.sh("test -e /tmp/complete").exit_code == 1
 
 
@@ -119,6 +119,11 @@ def test_a_vanished_caller_or_reader_takes_the_whole_process_tree_along(app):
         command.stdout.close()
         assert command.wait() == 141
     until(lambda: not app.sleepers(), "its end")
+
+
+def test_it_inherits_no_ignored_signal(app):
+    ignored = int(app.admin.exec(app.name, "grep SigIgn /proc/self/status").stdout.split()[1], 16)
+    assert ignored % 2**31 == 0  # the next two are libc's own
 
 
 def test_a_stalled_reader_does_not_defeat_the_timeout(app):

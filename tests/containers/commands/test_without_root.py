@@ -19,5 +19,7 @@ def test_a_node_without_root_runs_commands_with_pipes_and_with_a_terminal(engine
             "7",
         ]
         assert not [one for one in machine.processes() if "sleep 999" in one.command]
+        interrupt = f"mkfifo /tmp/out; {command} sh -c 'trap \"exit 9\" INT; echo; sleep 999' > /tmp/out &"
+        assert machine.as_user("bash", "-mc", f"{interrupt} read < /tmp/out; kill -INT $!; wait $!; echo $?") == "9\n"
         on_terminal = f"import pty; pty.spawn('{command} tty'.split())"
         assert machine.as_user(PYTHON, "-c", on_terminal).split() == ["/dev/pts/0"]

@@ -131,7 +131,7 @@ class RunningCommand:
                     del self._unread[:size]
                     await call.send(note=pack(api.Taken(size)))
         if not self._command.has_terminal:
-            stdin.file.close()
+            self._command.end_input()
 
     # -- without one -------------------------------------------------------------------------------
 
@@ -141,7 +141,7 @@ class RunningCommand:
         write = self._node.channels.log_of(version.model, version.version, self._process.runner.pid)
         program = self._commands.mask.text(core.program_of(self._request.command))
         write([f"info: {self._actor.name} has started {program} with `idunno exec`"])
-        command.stdin.file.close()
+        command.end_input()
         try:
             async with self._beside(self._watch_caller()):
                 await _all(self._log(command.stdout, write), self._log(command.stderr, write))

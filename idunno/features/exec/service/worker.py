@@ -35,8 +35,15 @@ class State(msgspec.Struct, frozen=True):
     has_container: bool = False
 
 
+class Attempt(msgspec.Struct, frozen=True):
+    """A worker's response. Only one without a result may be repeated, and no error."""
+
+    result: ExecResult | None = None
+    why_not_started: str = ""
+
+
 OWN_STATE: Final = Method("model.own-exec-state", ByModel, State, Role.NODE, provisional=True)
-OWN_EXEC: Final = Method("model.own-exec", ExecRequest, ExecResult, Role.USER)
+OWN_EXEC: Final = Method("model.own-exec", ExecRequest, Attempt, Role.USER)
 """As EXEC, for the user whom the calling node names."""
 
 
@@ -55,9 +62,15 @@ class ExecWorker:
         version = self._node.machine.registry.find(call.request.model)
         return State(has_container=version is not None and self._has_container(version))
 
-    async def _run(self, call: Call[ExecRequest]) -> ExecResult:
-        with ExitStack() as unless_detached:
+    async def _run(self, call: Call[ExecRequest]) -> Attempt:
+        try:
             running = await self._begin(call)
+        except NotReady as error:
+            return Attempt(why_not_started=str(error))
+        return Attempt(await self._follow(call, running))
+
+    async def _follow(self, call: Call[ExecRequest], running: RunningCommand) -> ExecResult:
+        with ExitStack() as unless_detached:
             unless_detached.callback(running.close)
             if (failure := await running.started()) is not None:
                 return failure
@@ -77,12 +90,14 @@ class ExecWorker:
         if not self._has_container(version):
             await call.send(note=pack(Waiting(f"waiting for a container of {version.model} on {self._node.name}")))
         try:
-            async with asyncio.timeout(WAKE_S):
+            async with asyncio.timeout(min(WAKE_S, left_s(call))):
                 host = await self._host_when_set_up(version)
                 async with host.awake():
                     return await self._begin_in(host, call, container)
         except TimeoutError:
-            raise NotReady(f"{version.model} has not started: see `idunno models {version.model}`") from None
+            raise NotReady(
+                f"no container of {version.model} was ready in time: see `idunno models {version.model}`"
+            ) from None
 
     def _has_container(self, version: ModelRecord) -> bool:
         host = self._host(version.model, version.version)
@@ -91,9 +106,9 @@ class ExecWorker:
     async def _host_when_set_up(self, version: ModelRecord) -> ModelHost:
         """Wait through the start of this node, or a restart after a crash. Raises NotReady."""
         while (host := self._host(version.model, version.version)) is None or not host.is_serving:
-            now = self._node.machine.registry.serving(version.model)
+            now = self._node.machine.registry.get(version.model)
             is_assigned = any(one.node == self._node.id and one.state != "failed" for one in now.workers)
-            if now.version != version.version or not is_assigned:
+            if now.version != version.version or now.state == "failed" or not is_assigned:
                 raise NotReady(f"node {self._node.name} no longer runs version {version.version}: try again")
             await asyncio.sleep(POLL_S)
         return host
