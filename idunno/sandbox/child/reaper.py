@@ -9,40 +9,44 @@ import ctypes
 import os
 import signal
 import sys
+from collections.abc import Callable
 
 END_OF_INPUT = signal.SIGUSR1
-_IGNORED_BY_PYTHON = (signal.SIGPIPE, signal.SIGXFSZ)
+_AWAITED = (END_OF_INPUT, signal.SIGINT, signal.SIGTERM, signal.SIGCHLD)
+"""They are blocked, because Python would miss one that arrives just before a wait."""
+_RESET = (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGINT)
+"""Python ignores the first two, and a node in the background the third."""
 _SET_CHILD_SUBREAPER = 36  # <linux/prctl.h>
 
 
-def _status_of(pid: int) -> int:
-    """As in a shell."""
-    status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+def _as_in_shell(wait_status: int) -> int:
+    status = os.waitstatus_to_exitcode(wait_status)
     return status if status >= 0 else 128 - status
 
 
+def _follow(command: int, end_input: Callable[[], None]) -> int:
+    """Returns its status. Until it is reaped here, its process group exists."""
+    while not (ended := os.waitpid(command, os.WNOHANG))[0]:
+        number = signal.sigwait(_AWAITED)
+        if number == END_OF_INPUT:
+            end_input()
+        elif number != signal.SIGCHLD:
+            os.killpg(command, number)
+    return _as_in_shell(ended[1])
+
+
 def main(pid_file: str, *runtime: str) -> int:
-    def command() -> int:
-        with open(pid_file, "rb") as file:
-            return int(file.read())
-
-    def pass_on(number: int, frame: object) -> None:
-        try:  # noqa: SIM105 - contextlib would slow each start
-            os.killpg(command(), number)
-        except ProcessLookupError:  # it has just ended
-            pass
-
     if ctypes.CDLL(None, use_errno=True).prctl(_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0))):
         raise OSError(ctypes.get_errno(), "prctl has failed")
+    signal.pthread_sigmask(signal.SIG_BLOCK, _AWAITED)
     variables = {name: value for name, value in os.environ.items() if name != "LD_LIBRARY_PATH"}  # only for Python
     with open("/proc/self/fd/0", "wb", buffering=0) as held_input:
-        signal.signal(END_OF_INPUT, lambda *_: held_input.close())
-        for number in (signal.SIGINT, signal.SIGTERM):
-            signal.signal(number, pass_on)
-        if status := _status_of(os.posix_spawnp(runtime[0], runtime, variables, setsigdef=_IGNORED_BY_PYTHON)):
+        child = os.posix_spawnp(runtime[0], runtime, variables, setsigmask=(), setsigdef=_RESET)
+        if status := _as_in_shell(os.waitpid(child, 0)[1]):
             return status
         os.closerange(0, 3)  # they are the command's
-        return _status_of(command())
+        with open(pid_file, "rb") as file:
+            return _follow(int(file.read()), held_input.close)
 
 
 if __name__ == "__main__":

@@ -190,7 +190,7 @@ class _Command:
     def _kill(self) -> None:
         """All are paused first, or one would take the death of another for the end of its input."""
         deadline_s, paused = time.monotonic() + KILL_S, list[Path]()
-        new = self._first() + self.processes()
+        new = self._first_process() + self.processes()
         while new and time.monotonic() < deadline_s:
             for process in new:
                 send_signal(process, signal.SIGSTOP)
@@ -204,7 +204,7 @@ class _Command:
             if (left := self.processes()) and time.monotonic() > deadline_s:
                 raise OSError(f"{len(left)} of its processes did not end within {KILL_S:g} s of their kill")
 
-    def _first(self) -> list[Path]:
+    def _first_process(self) -> list[Path]:
         """Its first process, if that still runs. It may have changed its mark."""
         is_running = self.reaper.poll() is None and self.pid_file.exists()
         return [self.all_processes / self.pid_file.read_text().strip()] if is_running else []

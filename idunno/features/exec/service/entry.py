@@ -13,7 +13,7 @@ from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.schema.records import ModelRecord
 from idunno.features.exec.api import EXEC, ExecRequest, ExecResult
 from idunno.features.exec.core import check_command, version_for
-from idunno.features.exec.service.worker import ASK_S, OWN_EXEC, OWN_STATE, READ_S, Attempt
+from idunno.features.exec.service.worker import ASK_S, OWN_EXEC, OWN_STATE, READ_S, WAKE_S, Attempt
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.calls import ByModel
 from idunno.wire.calls import Call, Lane, Stream, left_s
@@ -32,11 +32,12 @@ class ExecEntry:
     async def _run(self, call: Call[ExecRequest]) -> ExecResult:
         """A deploy or a move may take the chosen container away before the command has started."""
         check_command(call.request.command)
+        left_at_end_s = max(2 * PAUSE_S, left_s(call) - WAKE_S)
         for _ in range(CHOICES_MAX):
             attempt = await self._attempt(call)
             if attempt.result is not None:
                 return attempt.result
-            if left_s(call) < 2 * PAUSE_S:
+            if left_s(call) < left_at_end_s:
                 break
             await asyncio.sleep(PAUSE_S)
         raise NotReady(f"the command has not started: {attempt.why_not_started}")

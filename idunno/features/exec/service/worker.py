@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from idunno.base.errors import NotReady
+from idunno.base.errors import LoadFailed, NotReady
 from idunno.base.tasks import Tasks
 from idunno.coordinator.state_machine.schema.records import ModelRecord
 from idunno.features.audit.service import record_change
@@ -36,7 +36,7 @@ class State(msgspec.Struct, frozen=True):
 
 
 class Attempt(msgspec.Struct, frozen=True):
-    """A worker's response. Only one without a result may be repeated, and no error."""
+    """A worker's response. It is tried again only if it has no result, and never after an error."""
 
     result: ExecResult | None = None
     why_not_started: str = ""
@@ -65,6 +65,8 @@ class ExecWorker:
     async def _run(self, call: Call[ExecRequest]) -> Attempt:
         try:
             running = await self._begin(call)
+        except LoadFailed:  # it would fail again
+            raise
         except NotReady as error:
             return Attempt(why_not_started=str(error))
         return Attempt(await self._follow(call, running))
