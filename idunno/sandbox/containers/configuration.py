@@ -55,8 +55,9 @@ class Storage(NamedTuple):
 
 def write(folder: Path, home: str, storage: Storage) -> None:
     """Fill the folder that Podman sees as `home`."""
+    runtime = "runc" if find_program("runc") else "crun"  # crun refuses hybrid cgroups
     files = {
-        "containers.conf": _CONTAINERS.format(home=home, runtime=runtime()),
+        "containers.conf": _CONTAINERS.format(home=home, runtime=runtime),
         "storage.conf": _STORAGE.format(
             home=home, driver=storage.driver, root=storage.root, read_only=json.dumps(storage.read_only)
         ),
@@ -68,10 +69,6 @@ def write(folder: Path, home: str, storage: Storage) -> None:
     (folder / ".config/containers").mkdir(parents=True)
     for name, text in files.items():
         (folder / ".config/containers" / name).write_text(text)
-
-
-def runtime() -> str:
-    return "runc" if find_program("runc") else "crun"  # crun refuses hybrid cgroups
 
 
 def variables(home: str) -> dict[str, str]:

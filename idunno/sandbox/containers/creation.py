@@ -10,7 +10,7 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from idunno.sandbox.caches.opened import OpenCaches
 from idunno.sandbox.cards.plan import DEVICE_OPTION, CardPlan
@@ -70,6 +70,14 @@ class ImageSettings(NamedTuple):
     working_directory: str = "/"
     command: Sequence[str] = ()
     variable_names: Sequence[str] = ()
+
+
+class OciContainer(NamedTuple):
+    """A running container, as its OCI runtime knows it."""
+
+    runtime: str  # the path of that program
+    name: str
+    process: dict[str, Any]  # the description of its first one
 
 
 def enclosure_for(
@@ -178,11 +186,24 @@ def first_process(enclosure: Enclosure) -> Path:
     return enclosure.path(f"/proc/{int(enclosure.path(_FIRST_PID).read_text())}")
 
 
+def as_started(enclosure: Enclosure) -> OciContainer:
+    """From the arguments of its monitor. Podman's search for a runtime differs from that in $PATH,
+    and `podman info` is slow. Raises OSError."""
+    words = os.fsdecode((_monitor(enclosure) / "cmdline").read_bytes()).split("\0")
+    runtime, name, bundle = (words[words.index(option) + 1] for option in ("-r", "-c", "-b"))
+    return OciContainer(runtime, name, json.loads(enclosure.path(f"{bundle}/config.json").read_bytes())["process"])
+
+
+def _monitor(enclosure: Enclosure) -> Path:
+    """The folder in /proc of the container's conmon."""
+    return enclosure.path(f"/proc/{int(enclosure.path(_MONITOR_PID).read_text())}")
+
+
 def exit_status(enclosure: Enclosure) -> int:
     """Wait for the container's end. `podman wait` would hold 40 MB meanwhile, and release 4.3
     returns 20 s late. Raises OSError."""
     with suppress(FileNotFoundError):  # Podman has cleaned up already
-        monitor = enclosure.path(f"/proc/{int(enclosure.path(_MONITOR_PID).read_text())}")
+        monitor = _monitor(enclosure)
         while monitor.exists():
             time.sleep(POLL_S)
     state = json.loads(enclosure.podman("container", "inspect", "--format={{json .State}}", NAME))

@@ -114,9 +114,9 @@ class Enclosure:
         return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, env=self._variables)
 
     def begin_detached(self, *arguments: str, pid_file: str, streams: Sequence[int]) -> subprocess.Popen[bytes]:
-        """Start Podman's OCI runtime with these standard streams. The returned process ends with
-        the one that the runtime leaves, and with its status."""
-        runtime = ["nsenter", *self._entered(but="pid"), configuration.runtime(), *arguments]
+        """Run a command of an OCI runtime with these standard streams. The returned process ends
+        with the one that the runtime leaves, and with its status."""
+        runtime = ["nsenter", *self._entered(but="pid"), *arguments]
         command = [sys.executable, "-I", "-S", reaper.__file__, str(self.path(pid_file)), *runtime]
         variables = self._variables | {"LD_LIBRARY_PATH": os.environ.get("LD_LIBRARY_PATH", "")}
         stdin, stdout, stderr = streams

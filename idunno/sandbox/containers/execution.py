@@ -16,14 +16,13 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
-from functools import cached_property
 from pathlib import Path
 from typing import Any, Final
 
 from idunno.sandbox.child.container import KILLED, send
 from idunno.sandbox.child.exec_messages import DESCRIPTORS, PACKET_BYTES_MAX, STARTED, Exit, Run
 from idunno.sandbox.child.pidfds import pidfd_open
-from idunno.sandbox.containers.creation import NAME
+from idunno.sandbox.containers.creation import as_started
 from idunno.sandbox.containers.enclosure import HOME, Enclosure
 from idunno.sandbox.containers.stopping import parents_in, read_file, send_signal
 
@@ -90,13 +89,13 @@ class CommandServer:
             at_end.callback(_remove, enclosure.path(file))
         try:
             run = Run(*json.loads(control.recv(PACKET_BYTES_MAX)))
-            name, own_process = self._container
+            runtime, name, own_process = as_started(enclosure)
             enclosure.write(description, json.dumps(described(own_process, run, mark)))
             options, listener = ["--detach", f"--process={description}", f"--pid-file={pid_file}"], None
             if run.terminal:
                 options += ["--tty", f"--console-socket={console}"]
                 listener = at_end.enter_context(self._listen(console))
-            reaper = enclosure.begin_detached("exec", *options, name, pid_file=pid_file, streams=streams)
+            reaper = enclosure.begin_detached(runtime, "exec", *options, name, pid_file=pid_file, streams=streams)
         finally:
             _close(streams)
         at_end.callback(reaper.wait)
@@ -111,13 +110,6 @@ class CommandServer:
         listener.listen()
         os.chown(path, root_id, root_id)
         return listener
-
-    @cached_property
-    def _container(self) -> tuple[str, dict[str, Any]]:
-        """Its name for the runtime, and the description of its first process."""
-        found = self._enclosure.podman("container", "inspect", "--format={{.Id}} {{.OCIConfigPath}}", NAME)
-        name, path = found.split()
-        return name, json.loads(self._enclosure.path(path).read_bytes())["process"]
 
 
 def described(own_process: dict[str, Any], run: Run, mark: int) -> dict[str, Any]:

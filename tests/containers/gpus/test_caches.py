@@ -57,6 +57,16 @@ def test_a_full_cache_ends_its_writer_and_is_emptied(machine):
     machine.idunno("undeploy", "full")
 
 
+def test_a_command_that_overfills_a_cache_ends_before_the_app(machine):
+    machine.idunno("config", "spared", "--cache-dir", WEIGHTS, "--cache-size", "20MB")
+    deploy(machine, "spared", *ON_CPU)
+    script = f"touch /tmp/same; sleep 1; head -c 60000000 /dev/zero >{WEIGHTS}/large; sleep 99"
+    assert "--cache-size" in printed_by(machine, "exec", "spared", "--", "sh", "-c", script)
+    assert machine.idunno("exec", "spared", "sleep", "2")["exit_code"] == 0  # the node checks again meanwhile
+    assert call(machine, "spared", SHELL, "ls /tmp/same").split() == ["/tmp/same"]
+    machine.idunno("undeploy", "spared")
+
+
 def test_files_of_the_image_are_not_hidden_silently(machine):
     machine.idunno("config", "hiding", "--cache-dir", "/mock_app")
     assert "/mock_app hides what the image has there (cgi-bin)" in deploy(machine, "hiding", *ON_CPU)

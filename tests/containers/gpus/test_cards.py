@@ -13,7 +13,7 @@ import yaml
 
 from idunno.sandbox.cards.hold import FOLDER
 from tests.cluster.harness import until
-from tests.containers.drill.machines import CLUSTER, FILES, Machine
+from tests.containers.drill.machines import CLUSTER, FILES, PYTHON, Machine
 from tests.containers.engine import CACHE, Engine, program
 from tests.containers.gpus.machine import (
     CDI_FILE,
@@ -78,7 +78,8 @@ def cards_of(machine: Machine, name: str) -> list[int]:
 
 @on(pytest.param("user", marks=pytest.mark.core), "root", "user-podman5", "root-podman5")
 def test_each_container_has_the_driver_only_its_own_cards_and_its_network(machine):
-    machine.idunno("config", "two", "--link", "one:80", "--network", 5500)
+    machine.idunno("secret", "set", "LINES", given="first\nsecond")  # Podman gets it as one of its own secrets
+    machine.idunno("config", "two", "--link", "one:80", "--network", 5500, "--secret", "LINES")
     with deployed(machine, "one") as printed, deployed(machine, "two", "--gpus", 2):
         assert "is deployed" in printed
         assert UNOPENED not in printed
@@ -88,6 +89,13 @@ def test_each_container_has_the_driver_only_its_own_cards_and_its_network(machin
         script = f"test -S {SOCKET} && test -L {LIBRARIES}/libcuda.so && echo $NVIDIA_VISIBLE_DEVICES"
         assert call(machine, "one", SHELL, script).split() == ["void"]
         assert json.loads(call(machine, "two", SHELL, f"wget -qO- http://one{SCORE}"))["cards"] == one
+
+        script = f"ls /dev/nvidia[0-9] | wc -l; wget -qO- http://one{SCORE}"
+        count, score = printed_by(machine, "exec", "two", "--", "sh", "-c", script).split(maxsplit=1)
+        assert (count, json.loads(score)["cards"]) == ("2", one)
+        assert printed_by(machine, "exec", "two", "--", "sh", "-c", "echo $LINES") == "first second\n"
+        on_terminal = f"import pty; pty.spawn('{PYTHON} -m idunno exec one tty'.split())"
+        assert machine.as_user(PYTHON, "-c", on_terminal).split() == ["/dev/pts/0"]
 
 
 @on("user", "root")
