@@ -22,7 +22,7 @@ import click
 from idunno.base.times import DURATION_MAX_S, age_ms, parse_duration_s, parse_until
 
 _META: Final = "idunno.settings."
-_AFTER_SEPARATOR: Final = "idunno.words_after_separator"
+_ARGUMENTS: Final = "idunno.arguments"
 COUNT_MAX: Final = 2**31 - 1
 """The largest count. The cluster decides what is too many; this limit only makes sure that the
 number can be sent."""
@@ -50,8 +50,15 @@ def settings() -> Settings:
 
 def split_at_separator(words: tuple[str, ...]) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """The last arguments of the command that runs: those before its `--`, and those after it."""
-    count_before = max(0, len(words) - click.get_current_context().meta[_AFTER_SEPARATOR])
+    typed = click.get_current_context().meta[_ARGUMENTS]
+    count_after = len(typed) - typed.index("--") - 1 if "--" in typed else 0
+    count_before = max(0, len(words) - count_after)
     return words[:count_before], words[count_before:]
+
+
+def ends_the_line(words: tuple[str, ...]) -> bool:
+    """Whether these arguments were typed last, with no option or `--` among or after them."""
+    return bool(words) and click.get_current_context().meta[_ARGUMENTS][-len(words) :] == words
 
 
 def stated(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -321,8 +328,8 @@ class Command(click.Command):
         self.params.extend(_common())
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Click drops the `--`, so note where it was."""
-        ctx.meta[_AFTER_SEPARATOR] = len(args) - args.index("--") - 1 if "--" in args else 0
+        """Click drops the `--` and the places of options, so note the arguments as they were typed."""
+        ctx.meta[_ARGUMENTS] = tuple(args)
         ctx.allow_extra_args |= bool(self._if_named)
         extra = super().parse_args(ctx, args)
         if extra and self._if_named and not ctx.resilient_parsing:

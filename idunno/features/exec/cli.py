@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, BinaryIO
 import click
 
 from idunno.cli.common import running
-from idunno.cli.common.options import MODEL, Section, Text, command, settings, split_at_separator
+from idunno.cli.common.options import MODEL, Section, Text, command, ends_the_line, settings
 from idunno.cli.common.running import note, report, usage, work
 
 if TYPE_CHECKING:
@@ -41,8 +41,7 @@ def exec_(name: str, words: tuple[str, ...], detach: bool) -> None:
     3 if it was cut off. It runs at most once, and ends with this connection unless it is detached.
     See `idunno docs exec`.
     """
-    before, after = split_at_separator(words)
-    if not words or (before and after):
+    if not ends_the_line(words):  # else the -d of `ls -d` would detach it
         raise usage(f"write the whole command after --, as in `idunno exec {name} -- sh`")
     try:
         outcome = work(lambda cluster: _run(cluster, name, list(words), detach=detach))

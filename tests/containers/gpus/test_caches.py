@@ -62,7 +62,7 @@ def test_a_command_that_overfills_a_cache_ends_before_the_app(machine):
     deploy(machine, "spared", *ON_CPU)
     script = f"touch /tmp/same; sleep 1; head -c 60000000 /dev/zero >{WEIGHTS}/large; sleep 99"
     assert "--cache-size" in printed_by(machine, "exec", "spared", "--", "sh", "-c", script)
-    assert machine.idunno("exec", "spared", "sleep", "2")["exit_code"] == 0  # the node checks again meanwhile
+    assert printed_by(machine, "exec", "spared", "sleep", "2") == ""  # the node checks again meanwhile
     assert call(machine, "spared", SHELL, "ls /tmp/same").split() == ["/tmp/same"]
     machine.idunno("undeploy", "spared")
 
