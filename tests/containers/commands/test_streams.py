@@ -9,6 +9,7 @@ import random
 import signal
 import subprocess
 import termios
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -72,6 +73,21 @@ def test_input_that_cannot_be_read_does_not_look_like_its_end(app):
         with pytest.raises(Unconfirmed, match="the disk has failed"):
             app.sh("cat | { read line; echo > /tmp/complete; }", stdin=Broken())
     assert app.sh("test -e /tmp/complete").exit_code == 1
+
+
+def test_input_that_blocks_does_not_outlast_its_command(app):
+    is_released = threading.Event()
+
+    class Silent(io.RawIOBase):
+        def read(self, size):
+            is_released.wait()
+            return b""
+
+    with ThreadPoolExecutor(1) as thread:
+        try:
+            assert thread.submit(app.sh, "exit 4", stdin=Silent()).result(30).exit_code == 4
+        finally:
+            is_released.set()
 
 
 def test_ctrl_c_overtakes_unread_input_and_a_second_one_ends_the_command(app):

@@ -27,6 +27,8 @@ from idunno.wire.codec import DEADLINE_MS_MAX
 COMMAND_S: Final = DEADLINE_MS_MAX / 1000
 UNKNOWN: Final = "its outcome is unknown"
 CHUNK_BYTES: Final = 256 * 1024
+WAKE_S: Final = 1.0
+"""The wait for a cancelled read. That of a file without a descriptor cannot be woken."""
 CAPTURED_BYTES_MAX: Final = 64 * 1024**2
 
 T = TypeVar("T")
@@ -134,7 +136,8 @@ async def _read(file: BinaryIO, woken: int, waker: int) -> bytes:
         return await asyncio.shield(reading)
     except asyncio.CancelledError:
         os.write(waker, b"\n")
-        await asyncio.gather(reading, return_exceptions=True)
+        await asyncio.wait([reading], timeout=WAKE_S)
+        await abandon(reading)
         raise
 
 
