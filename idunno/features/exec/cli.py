@@ -69,7 +69,8 @@ async def _run(cluster: Cluster, name: str, words: list[str], *, detach: bool) -
     kind = "" if detach or is_captured else terminal.own_terminal()
     is_script = running.in_shell and not sys.stdin.isatty()  # its next lines are commands of idunno
     stdin = io.BytesIO() if is_script else _raw(0, "rb")
-    session = ExecSession(cluster, stdin, *((None, None) if is_captured else (_raw(1, "wb"), _raw(2, "wb"))))
+    stdout, stderr = (None, None) if is_captured else (_raw(1, "wb"), _raw(2, "wb"))
+    session = ExecSession(cluster, stdin, stdout, stderr)
     connected = terminal.with_terminal if kind else terminal.without_terminal
     with ExitStack() as while_it_runs:
         session.on_waiting = note

@@ -236,8 +236,8 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def seen_by(actor: Actor, snapshot: Snapshot, owned: Mapping[str, float] = {}) -> Snapshot:
-    """Users see their own jobs, and a viewer without a name sees none.
-    `owned`: from `owned_since`."""
+    """The part of a snapshot that this viewer may see. Users see their own jobs, and a viewer
+    without a name sees none. `owned`: from `owned_since`."""
     jobs, tasks, requests, models = snapshot.jobs, snapshot.tasks, snapshot.requests, snapshot.models
     runs, schedules = snapshot.runs, snapshot.schedules
     if not actor.name:
@@ -276,8 +276,8 @@ def seen_by(actor: Actor, snapshot: Snapshot, owned: Mapping[str, float] = {}) -
 
 
 def requests_seen_by(actor: Actor, requests: Sequence[RequestRow], owned: Mapping[str, float]) -> list[RequestRow]:
-    """A user sees their own, and others' to the `owned` models. An error or a path may quote data
-    or a secret, so only admins and the user who called see them."""
+    """The requests that this viewer may see: for a user, their own, and others' to the `owned`
+    models. An error or a path may quote data or a secret, so only admins and the caller see it."""
     shown = []
     for one in requests:
         if actor.may(Role.ADMIN) or (actor.role is Role.USER and one.client == actor.name):

@@ -112,7 +112,6 @@ class ModelLogService:
         if policy.is_kept:  # a node that is down still has its files
             down = [member for member in self._node.members() if not member.is_alive and member.state != "left"]
             unreachable |= {member.name: f"it is {member.state}" for member in down}
-        hint = (
-            "" if unreachable else hint_for(sent.values(), self._current_containers(model))
-        )  # that node may have the traceback
+        # An unreachable node may have the traceback.
+        hint = "" if unreachable else hint_for(sent.values(), self._current_containers(model))
         return msgspec.structs.replace(merged, cursor=query.after | merged.cursor, unreachable=unreachable, hint=hint)
