@@ -328,7 +328,7 @@ class Command(click.Command):
         self.params.extend(_common())
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Click drops the `--` and the places of options, so note the arguments as they were typed."""
+        """Click drops the `--` and the places of options, so note the arguments as typed."""
         ctx.meta[_ARGUMENTS] = tuple(args)
         ctx.allow_extra_args |= bool(self._if_named)
         extra = super().parse_args(ctx, args)
