@@ -29,6 +29,7 @@ from idunno.features.batches.service import BatchService
 from idunno.features.canary.service import CanaryService
 from idunno.features.config.service.handlers import ConfigService
 from idunno.features.config.service.processes import ClusterSettings
+from idunno.features.connectivity.api import PROBE_LINK, respond_to_probe
 from idunno.features.dashboard.service.service import DashboardService
 from idunno.features.datasets.service import DatasetService
 from idunno.features.discarded.service.databases import Databases
@@ -240,6 +241,7 @@ class Parts:
         self.digests = Digests(self.coordinator, self.peers, self.server, differs=self.fencing.differs)
         self.upgrades = Upgrades(self.coordinator, self.peers, self.server, problem=lambda: self.driver.problem or "")
         AddressCheck(self.server, coordination.enrolment.check_token)
+        self.server.register(PROBE_LINK, respond_to_probe)
         self._make_files()
         self.departures = Departures(
             self.coordinator,
