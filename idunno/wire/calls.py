@@ -11,12 +11,15 @@ from __future__ import annotations
 import enum
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar
 
 import msgspec
 
 from idunno.base.disk import Buffer
 from idunno.base.ids import NodeId
+
+if TYPE_CHECKING:
+    from idunno.wire.stalls import StallTimeout
 
 BODY_BYTES_MAX: Final = 512 * 1024
 """One frame's body. A heartbeat waits for at most one of these to pass: 4 ms on a gigabit link.
@@ -153,6 +156,11 @@ class Call(Protocol[Q_co]):
         take."""
         ...
 
+    def stall_timeout(self, limit_s: float) -> StallTimeout:
+        """A timeout for waits on the caller that leaves out the time in a slow connection's
+        queue."""
+        ...
+
 
 Handler = Callable[[Call[Q]], Awaitable["A | Reply[A]"]]
 Listener = Callable[[Peer, Q], None]
@@ -176,6 +184,11 @@ class Stream(Protocol[A_co]):
     async def response(self) -> A_co:
         """The handler's response. Items that were not received yet are dropped. Raises what the
         handler raised."""
+        ...
+
+    def stall_timeout(self, limit_s: float) -> StallTimeout:
+        """A timeout for waits on the handler that leaves out the time in a slow connection's queue.
+        It may also enclose the opening of the stream."""
         ...
 
     async def __aenter__(self) -> Stream[A_co]: ...

@@ -29,6 +29,7 @@ from idunno.wire.codec import DEADLINE_MS_MAX, Greeting, decode, decode_error, e
 from idunno.wire.connection import Link
 from idunno.wire.deadlines import Deadlines
 from idunno.wire.frames import Frame, Kind
+from idunno.wire.stalls import StallTimeout, Traffic
 from idunno.wire.streams import Inbox, Outbox, cost, framed, parts
 
 CALLS_MAX: Final = 1024
@@ -87,6 +88,7 @@ class Connection:
         self.closed = False
         self.fingerprint: bytes | None = None  # SHA-256 of the other side's certificate
         self.on_lost: list[Callable[[], None]] = []  # called once, however the connection ends
+        self.on_stall: Callable[[], None] = lambda: None  # called when a stream's stall timeout expires
         self.loop = asyncio.get_running_loop()
         self._admit = admit  # raises IdunnoError if the other end is the wrong one
         self._link: Link | None = None
@@ -160,7 +162,7 @@ class Connection:
             self._why = error
             link.close()
             return
-        link.send(Kind.NOTIFY, 0, encode(Greeting(body_bytes_max=BODY_BYTES_MAX)))
+        link.send(Kind.NOTIFY, 0, encode(Greeting(body_bytes_max=BODY_BYTES_MAX, echoes=True)))
 
     def received(self, frame: Frame) -> None:
         kind, number = frame.kind, frame.request
@@ -196,6 +198,10 @@ class Connection:
             callback()
 
     # -- for the calls themselves ------------------------------------------------------------------
+
+    @property
+    def traffic(self) -> Traffic | None:
+        return None if self._link is None else self._link.traffic
 
     async def begin(self, pending: _Pending, request: msgspec.Struct, body: Buffer, actor: Actor | None) -> None:
         """Send a REQUEST as soon as the link takes it. `pending` is told how the call ends.
@@ -292,6 +298,8 @@ class Connection:
             self.name = greeting.name
             self.label = f"{greeting.name[:NAME_MAX]} at {self.label}"
         self.body_bytes_max = greeting.takes_bytes()
+        if self.traffic is not None:
+            self.traffic.has_echoes = greeting.echoes
         self._greeted = True
         self._ready.set()
 
@@ -317,7 +325,7 @@ class ClientStream(_Pending, Generic[A]):
         self._timeout_s, self._actor = timeout_s, actor
         self._inbox = Inbox(lambda size: self._connection.send(self, Kind.CREDIT, encode(size)))
         self._outbox = Outbox()
-        self._ended = False
+        self._is_connected = self._ended = False
         self._respond: Frame | None = None
         self._error: IdunnoError | None = None
         self._over = asyncio.Event()  # set when the response or an error is there
@@ -325,6 +333,7 @@ class ClientStream(_Pending, Generic[A]):
     async def __aenter__(self) -> Stream[A]:
         assert not self.deadline, "a stream is entered once"
         self._connection, left_s = await self._connect(self._timeout_s)
+        self._is_connected = True
         self.deadline = self._connection.loop.time() + left_s
         await self._connection.begin(self, self._request, b"", self._actor)
         return self
@@ -346,7 +355,8 @@ class ClientStream(_Pending, Generic[A]):
                 await self._connection.until_writable(self)
             except Unavailable as error:  # the request itself was sent long ago
                 raise self._error or DeadlineExceeded(str(error)) from None
-            self._connection.send(self, Kind.ITEM, note, part)
+            if not self._ended:  # another task may have ended the stream meanwhile
+                self._connection.send(self, Kind.ITEM, note, part)
 
     async def end(self) -> None:
         if not self._ended:
@@ -364,6 +374,16 @@ class ClientStream(_Pending, Generic[A]):
             raise self._error
         assert self._respond is not None
         return self._connection.read_response(self._method, self._respond)
+
+    def stall_timeout(self, limit_s: float) -> StallTimeout:
+        return StallTimeout(limit_s, self._traffic, self._stalled)
+
+    def _traffic(self) -> Traffic | None:
+        return self._connection.traffic if self._is_connected else None
+
+    def _stalled(self) -> None:
+        if self._is_connected:
+            self._connection.on_stall()
 
     # -- what the connection calls -----------------------------------------------------------------
 

@@ -55,6 +55,8 @@ class Greeting(msgspec.Struct, frozen=True):
     wire: int = VERSION
     body_bytes_max: int = BODY_BYTES_ASSUMED
     """The largest body of a frame that this side takes."""
+    echoes: bool = False
+    """Whether this side returns echoes (stalls.py)."""
 
     def takes_bytes(self) -> int:
         """The largest body that may be sent to the side that greeted so."""

@@ -2,13 +2,15 @@
 #
 # Rule 1: a session decides, and this file moves bytes. Frames of one turn of the loop leave in one
 #         write.
-# Rule 2: above the high-water mark, senders of bodies wait (`writable`). Small frames never wait,
-#         and a connection whose other side does not read them is cut at WRITE_BYTES_MAX.
+# Rule 2: above the high-water mark, senders of bodies wait (`writable`), and take turns. Small
+#         frames never wait, and a connection whose other side does not read them is cut at
+#         WRITE_BYTES_MAX.
 # Rule 3: after `close` or a loss `lost` is called once on the session, and nothing more is
 #         delivered or sent.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import socket
 import ssl
 from typing import Final, Protocol, cast
@@ -16,6 +18,7 @@ from typing import Final, Protocol, cast
 from idunno.base.errors import ConnectionLost, DecodeError, IdunnoError, Unauthenticated
 from idunno.wire.codec import encode_error
 from idunno.wire.frames import HEAD_BYTES, Frame, FrameDecoder, Kind, frame_head
+from idunno.wire.stalls import Traffic
 
 WRITE_HIGH_BYTES: Final = 1024 * 1024
 """Four bulk frames, or 8 ms at 1 Gbit/s, so the link never idles. That is cheap for 1,024
@@ -45,6 +48,11 @@ class Link(Protocol):
     def paused(self) -> bool:
         """Whether the link is over the high-water mark: then wait for `writable` before you send a
         body."""
+        ...
+
+    @property
+    def traffic(self) -> Traffic | None:
+        """None within one process, where nothing queues."""
         ...
 
     def send(self, kind: Kind, request: int, header: bytes = b"", body: bytes | memoryview = b"") -> None:
@@ -107,6 +115,8 @@ class Wire(asyncio.BufferedProtocol):
         self._changed = asyncio.Event()  # set when it resumes or closes
         self._loop = asyncio.get_running_loop()
         self._gone = asyncio.Event()
+        self.traffic = Traffic(self._signal, self._signal_in_turn)
+        self._signalling: dict[bytes, asyncio.Task[None]] = {}  # by header
 
     # -- what asyncio calls ------------------------------------------------------------------------
 
@@ -125,11 +135,15 @@ class Wire(asyncio.BufferedProtocol):
             return
         decoder, received = self.decoder, self._session.received
         decoder.received(nbytes)
+        self.traffic.received(nbytes)
         try:
             while (frame := decoder.next()) is not None:
                 if self._closed:
                     return
-                received(frame)
+                if frame.request or frame.kind is not Kind.CREDIT:
+                    received(frame)
+                else:
+                    self.traffic.heard(frame.header)
         except DecodeError as error:
             self.close(error)
 
@@ -137,11 +151,14 @@ class Wire(asyncio.BufferedProtocol):
         self.paused = True
         if self._hold_reading and self._transport is not None:
             self._transport.pause_reading()
+            self.traffic.is_reading = False
 
     def resume_writing(self) -> None:
         self.paused = False
         if self._hold_reading and self._transport is not None and not self._closed:
             self._transport.resume_reading()
+            self.traffic.is_reading = True
+        self.traffic.moved()
         self._changed.set()
 
     def eof_received(self) -> bool:
@@ -198,6 +215,7 @@ class Wire(asyncio.BufferedProtocol):
             )
 
     async def writable(self) -> None:
+        await asyncio.sleep(0)  # the sender that has filled the buffer queues behind those that were woken with it
         while self.paused and not self._closed:
             self._changed.clear()
             await self._changed.wait()
@@ -229,6 +247,21 @@ class Wire(asyncio.BufferedProtocol):
         await self._gone.wait()
 
     # ----------------------------------------------------------------------------------------------
+
+    def _signal(self, header: bytes) -> None:
+        self.send(Kind.CREDIT, 0, header)
+
+    def _signal_in_turn(self, header: bytes) -> None:
+        async def after_the_others() -> None:
+            with contextlib.suppress(ConnectionLost):  # the session hears of it
+                await self.writable()
+            del self._signalling[header]
+            self._signal(header)
+
+        if not self.paused:
+            self._signal(header)
+        elif header not in self._signalling:
+            self._signalling[header] = self._loop.create_task(after_the_others(), name="echo")
 
     def _part(self, transport: asyncio.Transport) -> None:
         """Close so that everything sent arrives. A socket that is closed with unread data in it

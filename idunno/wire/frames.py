@@ -5,8 +5,8 @@
 # Rule 2: every length is checked against its bound before memory for it is allocated.
 # Rule 3: the decoder is total: any bytes, cut anywhere, give frames or a DecodeError. After a
 #         DecodeError it stays failed.
-# Rule 4: request 0 is the connection itself. NOTIFY 0 is a greeting, and ERROR 0 says why the
-#         connection is being closed.
+# Rule 4: request 0 is the connection itself. NOTIFY 0 is a greeting, ERROR 0 says why the
+#         connection is being closed, and CREDIT 0 is a receipt or an echo (stalls.py).
 from __future__ import annotations
 
 import enum

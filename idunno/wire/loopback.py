@@ -22,6 +22,7 @@ class LocalLink:
     in it."""
 
     paused = False
+    traffic = None
     near: Session  # the session that uses this link
     far: LocalLink
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 from ssl import SSLContext
 from typing import Final
@@ -78,6 +78,8 @@ class PeerPool:
         """Called with a node where nothing listens: its machine refused the connection."""
         self.connected: list[Callable[[NodeId], None]] = []
         """Called with a node to which a connection was made."""
+        self.stalled: list[Callable[[NodeId], None]] = []
+        """Called with a node to which a stream has stalled, or that did not accept a connection."""
         self._closed = False
         self._failed: dict[NodeId, Connection | None] = {}  # with the connection that consensus has kept
         self.tasks = Tasks()
@@ -97,6 +99,10 @@ class PeerPool:
         has time limits of its own."""
         line = self._lines.get((node, Lane.CONSENSUS))
         self._failed[node] = line.connection if line is not None else None
+        self.reset(node)
+
+    def reset(self, node: NodeId) -> None:
+        """End the calls to this node. Later ones get new connections, without TCP's back-off."""
         self._cut(node, Lane.CALLS, Lane.BULK)
 
     def mark_active(self, node: NodeId) -> None:
@@ -127,6 +133,15 @@ class PeerPool:
             line = self.line(node, lane)
             if line.connection is None:
                 line.begin()
+
+    @contextlib.asynccontextmanager
+    async def separate(self, node: NodeId, timeout_s: float) -> AsyncIterator[Caller]:
+        """A new connection that no other caller uses. Raises as `connect_tcp` does."""
+        connection = await self.connect(node, self.endpoint(node), timeout_s)
+        try:
+            yield connection
+        finally:
+            self.tasks.begin(connection.close(), f"leave {node}")  # this takes seconds if data is stuck
 
     async def close(self) -> None:
         """Close all connections. Calls raise Unavailable from now on."""
@@ -160,7 +175,7 @@ class PeerPool:
         elsewhere in the meantime."""
         return endpoint is not None and self._resolve(node) == endpoint
 
-    async def connect(self, node: NodeId, endpoint: Endpoint) -> Connection:
+    async def connect(self, node: NodeId, endpoint: Endpoint, timeout_s: float | None = None) -> Connection:
         def expect(fingerprint: bytes) -> None:
             if fingerprint != endpoint.fingerprint:
                 raise Unauthenticated(
@@ -170,9 +185,8 @@ class PeerPool:
 
         context = self._ssl_context()
         check = None if context is None else expect
-        return await connect_tcp(
-            endpoint.host, endpoint.port, context, expect=check, timeout_s=self._slowdown * CONNECT_S
-        )
+        timeout_s = timeout_s or self._slowdown * CONNECT_S
+        return await connect_tcp(endpoint.host, endpoint.port, context, expect=check, timeout_s=timeout_s)
 
     def tell(self, callbacks: list[Callable[[NodeId], None]], node: NodeId) -> None:
         if not self._closed:
@@ -255,6 +269,8 @@ class _Line:
                 self._pool.tell(self._pool.refused, self._node)
             elif isinstance(error.__cause__, ConnectionRefusedError) and self._pool.is_at(self._node, endpoint):
                 self._pool.tell(self._pool.vacant, self._node)
+            else:
+                self._pool.tell(self._pool.stalled, self._node)
             if self._logged != str(error):
                 self._logged = str(error)
                 log.info("no connection", extra={"node": self._node, "lane": self._lane.value, "error": str(error)})
@@ -264,6 +280,7 @@ class _Line:
                 return
             self.connection, self._backoff_s, self._logged = connection, BACKOFF_FIRST_S, ""
             connection.on_lost.append(self._gone)
+            connection.on_stall = lambda: self._pool.tell(self._pool.stalled, self._node)
             self._pool.tell(self._pool.connected, self._node)
         finally:
             self._attempt = None

@@ -328,7 +328,7 @@ class _Channel:
             return
         if not self.anonymous:
             self.decoder.header_bytes_max, self.decoder.body_bytes_max = HEADER_BYTES_MAX, BODY_BYTES_MAX
-        link.send(Kind.NOTIFY, 0, encode(Greeting(self._server.name, body_bytes_max=BODY_BYTES_MAX)))
+        link.send(Kind.NOTIFY, 0, encode(Greeting(self._server.name, body_bytes_max=BODY_BYTES_MAX, echoes=True)))
         self._timer = asyncio.get_running_loop().call_at(self._since + self._limits.first_frame_s, self._check)
 
     def received(self, frame: Frame) -> None:

@@ -34,6 +34,7 @@ from idunno.wire.codec import Greeting, RequestHead, decode, encode, encode_erro
 from idunno.wire.connection import Link
 from idunno.wire.deadlines import Deadlines
 from idunno.wire.frames import Frame, Kind, frozen
+from idunno.wire.stalls import StallTimeout
 from idunno.wire.streams import Inbox, Outbox, cost, frame_fits, framed, parts
 
 log = logging.getLogger("idunno.wire")
@@ -138,6 +139,9 @@ class ServerCall(Generic[Q_co]):
             if not self.answered:
                 link.send(Kind.ITEM, self.number, note, part)
 
+    def stall_timeout(self, limit_s: float) -> StallTimeout:
+        return StallTimeout(limit_s, lambda: self.session.link.traffic)
+
     def _over(self) -> IdunnoError | None:
         """Why there are no more items. None: there may be some."""
         return self.stopped or (Cancelled(f"{self.method.name} has ended") if self.ended else None)
@@ -210,7 +214,10 @@ class Serving:
 
     def _told(self, frame: Frame) -> None:
         if not frame.request:
-            self.body_bytes_max = decode(frame.header, Greeting).takes_bytes()
+            greeting = decode(frame.header, Greeting)
+            self.body_bytes_max = greeting.takes_bytes()
+            if self.link.traffic is not None:
+                self.link.traffic.has_echoes = greeting.echoes
             return
         self._check_number(frame.request)
         try:
@@ -310,7 +317,7 @@ class Serving:
                 result = await handler(call)
                 if not call.answered:
                     header, body = self._encoded(call.method, result)
-                    while self.link.paused:
+                    if self.link.paused:
                         await self.link.writable()
                     self._respond(call, Kind.RESPONSE, header, body)
         except asyncio.CancelledError:
