@@ -13,16 +13,19 @@ from __future__ import annotations
 
 import logging
 import random
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
+from typing import Any
 
 from idunno.base.errors import (
+    WHEN_CUT_OFF,
     Conflict,
     Exhausted,
     IdunnoError,
     InvalidArgument,
     NotReady,
     PermissionDenied,
+    Unavailable,
     when_left_out,
 )
 from idunno.base.ids import BlockId, Index, NodeId, Term, check_file_name
@@ -89,13 +92,18 @@ class FileService:
         config: SdfsConfig,
         rng: random.Random,
         fetch: Fetch,
+        link_problem: Callable[[NodeId], str] = lambda node: "",
     ) -> None:
-        """`fetch` gets small contents from other nodes."""
+        """`fetch` gets small contents from other nodes. `link_problem` says why a node's link takes
+        no data, or ""."""
+        self._link_problem = link_problem
         self._me, self._coordinator, self._small = me, coordinator, small
         self._where = Where(me, coordinator, peers)
         self._views = Views(me, coordinator, blocks, small, peers, self._where)
         self.witness = Witness(me, blocks, peers)
-        self.leading = Leading(me, coordinator, peers, config=config, is_small=small.__contains__)
+        self.leading = Leading(
+            me, coordinator, peers, config=config, is_small=small.__contains__, link_problem=link_problem
+        )
         self.orders = Orders(me, coordinator, blocks, peers, config=config)
         self.sweeper = Sweeper(coordinator, blocks, config=config, kept_elsewhere=self._where.kept_elsewhere)
         self.scrubber = Scrubber(blocks, SmallScrubber(small, coordinator, fetch), rng, config=config)
@@ -185,10 +193,18 @@ class FileService:
 
     # -- writing -----------------------------------------------------------------------------------
 
+    def _check_link(self, call: Call[Any]) -> None:
+        """Refuse a put that could not leave this node. Only a client elsewhere may do better at
+        another one."""
+        if why := self._link_problem(self._me):
+            refusal = Exhausted if call.peer.local else Unavailable
+            raise refusal(f"node {self._coordinator.machine.roster.name(self._me)}: {why}; {WHEN_CUT_OFF}")
+
     async def begin(self, call: Call[Begin]) -> BeginResponse:
         request = call.request
         check_file_name(request.name, system=request.system)
         check_count(request.claimed)
+        self._check_link(call)
         node = self._me if call.actor.role is Role.NODE else None
         command = BeginPut(request.put, request.name, request.if_version, node)
         opened, _ = await self._coordinator.propose(
@@ -216,7 +232,13 @@ class FileService:
             )
             proven = [BlockCopies(b.block, b.size, found[b.block]) for b in request.claimed]
         return BeginResponse(
-            placed.quorum, placed.replicas, placed.spares, placed.term, left_out=placed.left_out, proven=proven
+            placed.quorum,
+            placed.replicas,
+            placed.spares,
+            placed.term,
+            left_out=placed.left_out,
+            proven=proven,
+            next_step=placed.next_step,
         )
 
     async def commit(self, call: Call[Commit]) -> PutResponse:
@@ -293,6 +315,7 @@ class FileService:
                 f"{SMALL_BYTES_MAX}; put them as blocks"
             )
         self._small.check_room()
+        self._check_link(call)
         roster = self._coordinator.machine.roster
         if quorum(roster, request.write_quorum) > roster.present:
             # A node that has just started does not know yet which members are present. Refuse only

@@ -24,7 +24,7 @@ from idunno.base.disk import Buffer
 from idunno.base.errors import Corrupt, DeadlineExceeded, Exhausted, IdunnoError, NotFound, Unavailable
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX
-from idunno.sdfs.client.retry import Asker
+from idunno.sdfs.client.retry import BLOCK_S, Asker
 from idunno.sdfs.core.api import READ_BLOCK, BlockCopies, ReadBlock
 from idunno.sdfs.core.block_id import Offload, block_id
 from idunno.wire.attempts import may_pass
@@ -37,9 +37,9 @@ it keeps."""
 BLOCKS_IN_FLIGHT: Final = 4
 """One is being written locally, one is being verified, one is arriving, one is being asked for: a
 tenth faster than three."""
-BLOCK_S: Final = 60.0
 ENTRY_STALL_S: Final = 20.0
-"""How long the entry node may send nothing: it tries several replicas, each for 3 s (config.py)."""
+"""How long the entry node may send nothing. One before 0.8.0 is silent while it tries several
+replicas, each for 3 s (config.py)."""
 PATIENCE_S: Final = 30.0
 """A restart of a node and several elections fit into it."""
 SOURCES_MAX: Final = 16
@@ -146,7 +146,7 @@ class _Reading:
             self._responses = True
             while True:
                 try:
-                    async with asyncio.timeout(ENTRY_STALL_S):
+                    async with stream.stall_timeout(ENTRY_STALL_S):
                         item = await stream.receive()
                 except TimeoutError:
                     raise DeadlineExceeded(f"{asker.what}: nothing came for {ENTRY_STALL_S:g} s") from None
@@ -162,7 +162,7 @@ class _Reading:
                 if end > self._furthest:
                     self._furthest = end
                     self.hope()
-                elif not item.body:  # an empty item: other readers have their turn first
+                elif not item.body:  # other readers have their turn first, or the source is slow
                     self._hopeful_s = asyncio.get_running_loop().time()
             await stream.response()
         if self._at != block.size:

@@ -15,7 +15,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import Final, Protocol
 
 from idunno.base.disk import Buffer
-from idunno.base.errors import DeadlineExceeded, IdunnoError, undecided
+from idunno.base.errors import DeadlineExceeded, IdunnoError, Unavailable, undecided
 from idunno.wire.attempts import Attempts, may_pass, pause_s
 from idunno.wire.calls import A, Actor, Method, Q, Stream
 
@@ -23,8 +23,10 @@ ATTEMPT_S: Final = 10.0
 """For one attempt. After this, another node is asked instead of a frozen one."""
 PATIENCE_S: Final = 60.0
 """For an operation's first request: a cluster that is being restarted responds within this."""
+BLOCK_S: Final = 3_600.0
+"""For a block that keeps moving. One that stalls is given up much sooner."""
 Waits = Callable[[IdunnoError, float], None]
-"""Told after each failed attempt why a request waits, and for how many seconds it has."""
+"""Told why a request or an upload waits, and for how many seconds it has."""
 
 
 class EntryNode(Protocol):
@@ -87,6 +89,10 @@ class Asker:
         return DeadlineExceeded(
             f"{self.what} did not finish in {self.timeout_s:g} s, {self.problem or waiting_for}; give a longer timeout"
         )
+
+    def tell(self, cause: str, waited_s: float) -> None:
+        """Tell the user why the operation waits."""
+        self._waits(Unavailable(f"{self.what}: {cause}"), waited_s)
 
     def new_id(self) -> str:
         """An id by which the cluster knows a repeated request."""

@@ -10,6 +10,7 @@
 #         once.
 # Rule 4: when one of several blocks does not arrive in time over a slow link, blocks are sent one
 #         at a time. Otherwise none would ever arrive.
+# Rule 5: an upload that stores no block for QUIET_S says which node it waits for.
 from __future__ import annotations
 
 import asyncio
@@ -23,13 +24,23 @@ import msgspec
 from idunno.base.disk import Buffer
 from idunno.base.errors import DeadlineExceeded, Exhausted, IdunnoError, InvalidArgument, StaleTerm, when_left_out
 from idunno.base.ids import BlockId, NodeId
+from idunno.base.tasks import EARLY_S, abandon
 from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX, Block
-from idunno.sdfs.client.retry import ATTEMPT_S, PATIENCE_S, Asker
-from idunno.sdfs.core.api import BEGIN, WRITE_BLOCK, Begin, BeginResponse, BlockCopies, WriteBlock, WriteBlockResponse
+from idunno.sdfs.client.block_stream import send_block
+from idunno.sdfs.client.retry import BLOCK_S, PATIENCE_S, Asker
+from idunno.sdfs.core.api import (
+    BEGIN,
+    WRITE_BLOCK,
+    Begin,
+    BeginResponse,
+    BlockCopies,
+    Waiting,
+    WriteBlock,
+    WriteBlockResponse,
+)
 from idunno.sdfs.core.block_id import Offload, block_id
 from idunno.sdfs.core.config import FILE_BLOCKS_MAX
 from idunno.wire.attempts import may_pass
-from idunno.wire.calls import BODY_BYTES_MAX, Stream
 
 Source = Callable[[int], Awaitable[Buffer]]
 """The next bytes of the content, at most that many; empty at the end."""
@@ -37,15 +48,19 @@ Source = Callable[[int], Awaitable[Buffer]]
 BLOCKS_IN_FLIGHT: Final = 3
 """While one waits for four disks to sync, the others use the network. That is a twentieth faster
 than with two; a fourth gained nothing."""
-BLOCK_S: Final = 60.0
-"""For writing one block: longer than a chain of four may take until each node has blamed the next
-(config.py)."""
-ALONE_S: Final = 110.0
-"""The same for a block that is sent alone: 80 KB/s are enough. A node gives it a little more
-(config.py, block_s)."""
-ENTRY_STALL_S: Final = 20.0
-"""How long the entry node may take nothing: longer than the first of a chain may wait for the
-others."""
+TOO_SLOW_S: Final = 100.0
+"""A block that fails after so long has met a node's limit for one block (config.py, block_s). Nodes
+before 0.8.0 count all time towards that."""
+QUIET_S: Final = 10.0
+"""When no block was stored for so long, the user is told why."""
+CAUSES: Final = {
+    "next": "node {} receives its copy slowly or not at all",
+    "slot": "node {} is busy with other uploads",
+    "sender": "the data reaches node {} slowly or not at all",
+    "disk": "the disk of node {} is slow",
+}
+"""By `Waiting.cause`."""
+NO_RESPONSE: Final = "the node that takes the upload has not confirmed it"
 
 KEEP_OPEN_S: Final = 600.0
 """Between signs that a put goes on: the leader waits an hour for the next (config.py,
@@ -76,6 +91,10 @@ class Upload:
         self._renewing = asyncio.Lock()
         self._slow = False  # whether blocks are sent one at a time
         self._alone = asyncio.Lock()
+        self._names: dict[NodeId, str] = {}
+        self._now_s = asyncio.get_running_loop().time
+        self._moved_s = self._now_s()  # when a block was last stored, or the user told
+        self._cause = ""  # what the entry node has last waited for since a block was stored
 
     async def begin(self, *, proven: bool = False) -> BeginResponse:
         """Open the put, or ask again where its blocks should go. With `proven`, also ask which of
@@ -90,6 +109,7 @@ class Upload:
             request = msgspec.structs.replace(request, claimed=self.copies())
         self._placement = await self._asker.ask(BEGIN, request, patience_s=patience_s)
         self._stored.update((copies.block, dict.fromkeys(copies.nodes)) for copies in self._placement.proven)
+        self._names.update((one.node, one.name) for one in (*self._placement.replicas, *self._placement.spares))
         self._generation += 1
         self._failed.clear()
         if self._placement.committed is None and (not proven or self.short()):
@@ -104,13 +124,14 @@ class Upload:
         if able >= wanted:
             return ""
         reasons = "; ".join(placed.left_out) or "there are no others"
+        next_step = f"; {placed.next_step}" if placed.next_step else when_left_out(reasons)
         return (
             f"{self._request.name}: {wanted} copies are asked for, but only {able} nodes can take "
-            f"blocks now ({reasons}){when_left_out(reasons)}; or give a lower write quorum"
+            f"blocks now ({reasons}){next_step}; or give a lower write quorum"
         )
 
     def _look_at_room(self) -> None:
-        now_s = asyncio.get_running_loop().time()
+        now_s = self._now_s()
         if not (why := self.lacking()):
             self._lacking_since_s = None
         elif self._lacking_since_s is None:
@@ -128,6 +149,7 @@ class Upload:
         block that is not whole is all there is."""
         tasks: set[asyncio.Task[None]] = set()
         keeping = asyncio.create_task(self._keep_open(), name=f"keep put {self._request.put} open")
+        reporting = asyncio.create_task(self._report_waits(), name=f"report waits of put {self._request.put}")
         try:
             content = first.pop()
             while len(content):
@@ -144,9 +166,7 @@ class Upload:
             while tasks:
                 tasks = await _one_done(tasks)
         finally:
-            for task in (keeping, *tasks):
-                task.cancel()
-            await asyncio.gather(keeping, *tasks, return_exceptions=True)
+            await abandon(keeping, reporting, *tasks)
 
     async def _keep_open(self) -> None:
         """Ask the leader for the placement again now and then, so that it does not take the put for
@@ -190,7 +210,7 @@ class Upload:
                     # to place the block.
                     if not (may_pass(error) or isinstance(error, (Exhausted, StaleTerm))):
                         raise
-                    why = str(error)
+                    why = "; ".join(filter(None, (self._cause, str(error))))
                 else:
                     stored.update(dict.fromkeys(response.stored))
                     self._failed.update({failure.node: failure.error for failure in response.failed if failure.reached})
@@ -198,9 +218,10 @@ class Upload:
                         continue
             if len(stored) >= self._quorum():  # perhaps because a new placement needs fewer copies
                 self._asker.problem, self._lacking_since_s = "", None
+                self._moved_s, self._cause = self._now_s(), ""
                 self._sent(len(content))
                 return
-            why = why or "; ".join(f"{node}: {error}" for node, error in self._failed.items())
+            why = why or "; ".join(f"node {self._name(node)}: {error}" for node, error in self._failed.items())
             self._asker.problem = self._story(block, stored, why)
             self._asker.left_s("sending blocks")
             await self._asker.pause(attempt)
@@ -227,29 +248,23 @@ class Upload:
                 await self.begin()
 
     async def _write_in_time(self, block: BlockId, content: Buffer, chain: list[NodeId]) -> WriteBlockResponse:
-        loop = asyncio.get_running_loop()
         async with self._alone if self._slow else contextlib.nullcontext():
-            began_s = loop.time()
+            began_s, has_failed = self._now_s(), True
             try:
-                response = await self._write(block, content, chain, ALONE_S if self._slow else BLOCK_S)
-                if response.stored and loop.time() - began_s < BLOCK_S / (2 * BLOCKS_IN_FLIGHT):
-                    self._slow = False
+                response = await self._write(block, content, chain)
+                has_failed = bool(response.failed)
                 return response
             finally:
-                if loop.time() - began_s > 0.9 * BLOCK_S:
-                    # The nodes after the entry node have a little less time.
+                if has_failed and self._now_s() - began_s > TOO_SLOW_S:
                     self._slow = True
 
-    async def _write(
-        self, block: BlockId, content: Buffer, chain: list[NodeId], longest_s: float
-    ) -> WriteBlockResponse:
+    async def _write(self, block: BlockId, content: Buffer, chain: list[NodeId]) -> WriteBlockResponse:
         assert self._placement is not None, "begin comes first"
         request = WriteBlock(self._request.put, block, len(content), chain, self._placement.term)
-        timeout_s = min(longest_s, self._asker.left_s(f"sending block {block[:16]}"))
+        timeout_s = min(BLOCK_S, self._asker.left_s(f"sending block {block[:16]}"))
         async with self._asker.caller().open(WRITE_BLOCK, request, timeout_s=timeout_s) as stream:
             try:
-                async with asyncio.timeout(ATTEMPT_S) as silence:
-                    response = await self._exchange(stream, memoryview(content), silence)
+                response = await send_block(stream, memoryview(content), self._heard)
             except TimeoutError:
                 raise DeadlineExceeded(f"the node that took block {block[:16]} has stalled") from None
         # Only nodes of the chain count, and one that the response does not mention has failed.
@@ -257,27 +272,20 @@ class Upload:
         self._failed.update({node: "did not respond" for node in chain if node not in said})
         return WriteBlockResponse([node for node in chain if node in response.stored], response.failed)
 
-    async def _exchange(
-        self, stream: Stream[WriteBlockResponse], content: memoryview, silence: asyncio.Timeout
-    ) -> WriteBlockResponse:
-        listening = asyncio.create_task(self._hear_of_life(stream, silence), name="hear of an entry node")
-        try:
-            for start in range(0, len(content), BODY_BYTES_MAX):
-                async with asyncio.timeout(ENTRY_STALL_S):
-                    await stream.send(content[start : start + BODY_BYTES_MAX])
-            await stream.end()
-            await listening
-            return await stream.response()
-        finally:
-            listening.cancel()
+    def _heard(self, waiting: Waiting) -> None:
+        self._cause = CAUSES.get(waiting.cause, "node {} is slow").format(self._name(waiting.node))
 
-    async def _hear_of_life(self, stream: Stream[WriteBlockResponse], silence: asyncio.Timeout) -> None:
-        """Wait until the response is there. An entry node says at once, and then every 3 s, that it
-        lives, however slow disks are. `silence` ends the wait for one that does not."""
-        with contextlib.suppress(IdunnoError):  # `answer` raises it
-            while await stream.receive() is not None:
-                if not silence.expired():
-                    silence.reschedule(asyncio.get_running_loop().time() + ATTEMPT_S)
+    async def _report_waits(self) -> None:
+        while True:
+            await asyncio.sleep(self._moved_s + QUIET_S - self._now_s())
+            if self._now_s() - self._moved_s < QUIET_S - EARLY_S:
+                continue
+            self._moved_s = self._now_s()
+            if self.short():  # otherwise the content is late
+                self._asker.tell(self.lacking() or self._asker.problem or self._cause or NO_RESPONSE, QUIET_S)
+
+    def _name(self, node: NodeId) -> str:
+        return self._names.get(node, node)
 
     def _story(self, block: BlockId, stored: dict[NodeId, None], why: str) -> str:
         return f"block {block[:16]} has {len(stored)} of {self._quorum()} copies ({why or 'no node could take it'})"

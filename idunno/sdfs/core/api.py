@@ -44,6 +44,7 @@ class BeginResponse(msgspec.Struct, frozen=True):
     committed: FileInfo | None = None  # set when this put was committed already
     left_out: list[str] = []  # nodes that cannot take blocks, each with the reason
     proven: list[BlockCopies] = []  # the claimed copies that the nodes confirm
+    next_step: str = ""  # what to do about `left_out`, unless that is to free space
 
 
 class WriteBlock(msgspec.Struct, frozen=True):
@@ -58,6 +59,19 @@ class WriteBlock(msgspec.Struct, frozen=True):
     # Set by entry nodes: no node may respond that it has the block already, because the sender must
     # show that it has the bytes.
     whole: bool = False
+
+
+class Waiting(msgspec.Struct, frozen=True):
+    """The note of the empty items by which the receiver of a block tells its sender what it waits
+    for. Before 0.8.0 they have no note."""
+
+    cause: str  # next (the next node of the chain) | slot (other clients' blocks) | sender | disk
+    node: NodeId  # the next node, or else the receiver itself
+
+    @property
+    def is_for_others(self) -> bool:
+        """Whether the receiver watches this wait itself, so that the sender need not."""
+        return self.cause in ("next", "slot")
 
 
 class CopyFailure(msgspec.Struct, frozen=True):

@@ -38,7 +38,7 @@ class SdfsConfig:
     stall_s: float = 3.0
     """How long the last node of a chain may take nothing before it counts as failed. A node with k
     more nodes after it gets k times as long, so that the stalled one is blamed and not those before
-    it."""
+    it. This and the next three leave out the time in a slow connection's queue."""
     response_s: float = 10.0
     """How long the last node of a chain may take to sync a block: 8 MiB on a slow SD card take 2 s.
     Times k as above."""
@@ -46,8 +46,8 @@ class SdfsConfig:
     """How long the other side of a block may neither send nor take anything before it loses its
     place here."""
     block_s: float = 120.0
-    """How long one block may take to arrive here in all. A client allows half of that, and one that
-    sends a byte now and then must not keep a place that others wait for."""
+    """How long a client's block may take here in all, without the waits for the next node. A client
+    that sends a byte now and then must not keep a place that others wait for."""
     report_s: float = 10.0
     """How often a node tells the leader its free space when nothing else changes."""
     put_silent_max_ms: int = 3_600_000
@@ -69,8 +69,6 @@ class SdfsConfig:
     small node is repaired within seconds."""
     repair_wait_ms: int = 60_000
     """The rest waits so long, so that a reboot does not cause a storm of copies."""
-    copy_s: float = 50.0
-    """For one block from one source: less than the order has."""
     repair_again_ms: int = 10_000
     """A node that did not take a copy is asked again after this."""
     stopped_wait_ms: int = 600_000

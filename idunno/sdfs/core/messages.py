@@ -10,6 +10,9 @@ from idunno.base.ids import BlockId, NodeId
 from idunno.sdfs.core.api import BlockCopies, Replica
 from idunno.wire.calls import Empty, Method, Role
 
+COPY_S: Final = 3_600.0
+"""The deadline of a copy that keeps moving. One that stalls ends much sooner."""
+
 
 class HaveBlock(msgspec.Struct, frozen=True):
     """Ask a node whether it holds the block itself, synced and hashed again.
@@ -59,6 +62,7 @@ class PlaceResponse(msgspec.Struct, frozen=True):
     spares: list[Replica]
     term: int
     left_out: list[str] = []
+    next_step: str = ""  # as in BeginResponse
 
 
 class Copied(msgspec.Struct, frozen=True):

@@ -15,7 +15,16 @@ from collections.abc import Callable
 from typing import Final
 
 from idunno.base import tasks
-from idunno.base.errors import WHEN_FULL, WHEN_LOST, IdunnoError, InvalidArgument, NoQuorum, NotLeader, PermissionDenied
+from idunno.base.errors import (
+    WHEN_CUT_OFF,
+    WHEN_FULL,
+    WHEN_LOST,
+    IdunnoError,
+    InvalidArgument,
+    NoQuorum,
+    NotLeader,
+    PermissionDenied,
+)
 from idunno.base.ids import BlockId, NodeId, Term
 from idunno.base.tasks import until_beat_s
 from idunno.coordinator.ports import Coordination
@@ -72,7 +81,9 @@ class Leading:
         *,
         config: SdfsConfig,
         is_small: Callable[[BlockId], bool],
+        link_problem: Callable[[NodeId], str],
     ) -> None:
+        self._link_problem = link_problem
         self._is_small = is_small  # whether a block is the content of a small file
         self._me, self._coordinator, self._peers, self._config = me, coordinator, peers, config
         self._locator: Locator | None = None  # only while leading
@@ -237,15 +248,18 @@ class Leading:
         locator, roster = self._leading(), self._coordinator.machine.roster
         self._heard_ms[call.request.put] = self._now_ms()
         candidates, size = self._leading_repair().candidates(), call.request.size or 0
-        placed = place(call.request.put, candidates, config=self._config, size=size, entry=call.request.entry)
-        left_out = [f"{name}: {why}" for name, why in sorted(placed.left_out.items())]
-        full = sum(c.presence == "present" and c.name in placed.left_out for c in candidates)
+        cut_off = {c.name: why for c in candidates if (why := self._link_problem(c.node))}
+        reachable = [c for c in candidates if c.name not in cut_off]
+        placed = place(call.request.put, reachable, config=self._config, size=size, entry=call.request.entry)
+        left_out = [f"{name}: {why}" for name, why in sorted((placed.left_out | cut_off).items())]
+        full = sum(c.presence == "present" and c.name in placed.left_out | cut_off for c in candidates)
         return PlaceResponse(
             quorum(roster, full=full),
             [Replica(c.node, c.name) for c in placed.replicas],
             [Replica(c.node, c.name) for c in placed.spares],
             locator.term,
             left_out[:LEFT_OUT_TOLD_MAX],
+            WHEN_CUT_OFF if cut_off else "",
         )
 
     async def locate(self, call: Call[Locate]) -> LocateResponse:

@@ -14,7 +14,7 @@ import math
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
-from idunno.base.errors import WHEN_FULL, Conflict, IdunnoError, NotFound
+from idunno.base.errors import WHEN_FULL, Conflict, DeadlineExceeded, IdunnoError, NotFound
 from idunno.base.ids import BlockId, NodeId
 from idunno.base.tasks import Tasks, until_beat_s
 from idunno.coordinator.ports import Coordination
@@ -22,7 +22,7 @@ from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX, Blo
 from idunno.sdfs.core.api import RepairResponse, StoreNode
 from idunno.sdfs.core.block_map import Locator
 from idunno.sdfs.core.config import SdfsConfig
-from idunno.sdfs.core.messages import COPY, DROP, HAVE_BLOCK, Copy, Drop, HaveBlock
+from idunno.sdfs.core.messages import COPY, COPY_S, DROP, HAVE_BLOCK, Copy, CopyResponse, Drop, HaveBlock
 from idunno.sdfs.core.placement import Candidate, unable
 from idunno.sdfs.core.repair_plan import Copying, Nodes, RepairCore, Trimming
 from idunno.wire.calls import Peers
@@ -38,8 +38,9 @@ FULL_LOOK_S: Final = 600.0
 FULL_LOOK_SHARE: Final = 0.05
 """... or less often, where it would take more than this share of the leader's time: 10 million
 blocks take a minute or two."""
-COPY_S: Final = 60.0
-"""For a block over a 2 Mbit/s link, after another one and the pause that follows it."""
+COPY_STALL_S: Final = 60.0
+"""How long a node may say nothing of a copy: its pause and a slow disk take less. Before 0.8.0, a
+node says nothing until the copy is made."""
 ORDER_S: Final = 30.0
 SILENT_REPORTS: Final = 3
 """After so many times `report_s` without a report from a present node, its disk counts as silent,
@@ -264,7 +265,7 @@ class Repairing:
         request = Copy(order.block, order.size, list(order.sources), self._locator.term)
         began_ms = self._now_ms()
         try:
-            response = await self._peers.to(order.target).call(COPY, request, timeout_s=COPY_S)
+            response = await self._order_copy(order.target, request)
         except IdunnoError as error:
             log.warning("copy not made", extra={**extra, "code": error.code, "error": str(error)})
             self.core.not_copied(order, self._now_ms(), blame_target=not isinstance(error, Conflict))
@@ -281,6 +282,16 @@ class Repairing:
             log.warning("copy not made", extra={**extra, "code": "no-source", "error": response.why})
             self.core.not_copied(order, self._now_ms(), blame_target=False)
         self._wake.set()
+
+    async def _order_copy(self, target: NodeId, request: Copy) -> CopyResponse:
+        stream = self._peers.to(target).open(COPY, request, timeout_s=COPY_S)
+        try:
+            async with stream.stall_timeout(COPY_STALL_S) as stall, stream:
+                while await stream.receive() is not None:
+                    stall.restart()
+                return await stream.response()
+        except TimeoutError:
+            raise DeadlineExceeded(f"node {target} made no progress for {COPY_STALL_S:.0f} s") from None
 
     async def _trim(self, order: Trimming) -> None:
         done = refused = False

@@ -12,9 +12,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Sequence
-from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
-from typing import Any, Final, TypeVar
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
+from typing import Final
 
 import msgspec
 
@@ -32,20 +32,22 @@ from idunno.base.errors import (
 )
 from idunno.base.ids import BlockId, NodeId, Term
 from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX
-from idunno.sdfs.core.api import READ_BLOCK, WRITE_BLOCK, CopyFailure, ReadBlock, WriteBlock, WriteBlockResponse
+from idunno.sdfs.core.api import READ_BLOCK, WRITE_BLOCK, ReadBlock, Waiting, WriteBlock, WriteBlockResponse
 from idunno.sdfs.core.block_id import check_block_id
 from idunno.sdfs.core.config import SdfsConfig
-from idunno.sdfs.node.chain import Copy, LocalCopy, RemoteCopies
 from idunno.sdfs.node.inventory import Report, Reporter
+from idunno.sdfs.node.keepalive import keeping_alive
+from idunno.sdfs.node.reception import Reception
 from idunno.sdfs.small.store import SmallStore
 from idunno.sdfs.store.blocks import BlockStore
-from idunno.wire.calls import BODY_BYTES_MAX, Actor, Call, Empty, Lane, Peers, Registrar, Role
-
-T = TypeVar("T")
+from idunno.wire.calls import BODY_BYTES_MAX, Actor, Call, Empty, Lane, Peers, Registrar, Role, pack
+from idunno.wire.stalls import StallTimeout
 
 REST_S: Final = 5.0
 """When no large piece was in progress for so long, the memory for them goes back to the system: 20
 MiB."""
+TELL_S: Final = 1.0
+"""Between the notes to a block's sender. Several fit into its shortest timeout."""
 CHAIN_MAX: Final = 8
 RELAY_MAX: Final = 16
 
@@ -91,6 +93,7 @@ class DataNode:
         self._writes = asyncio.Semaphore(config.writes_max)
         self._sends = asyncio.Semaphore(config.sends_max)
         self._writing = self._writes_waiting = self._forwards = self._reads = 0
+        self._of_clients: dict[Reception, StallTimeout] = {}  # those with a place, oldest first, and their limits
         self._resting: asyncio.Task[None] | None = None
 
     @property
@@ -121,31 +124,52 @@ class DataNode:
     # -- writing -----------------------------------------------------------------------------------
 
     async def write(self, call: Call[WriteBlock]) -> WriteBlockResponse:
-        request = call.request
         from_node = call.peer.node is not None and call.peer.node != self._me
-        self._check_write(request, from_node=from_node)
-        telling = None if from_node else tasks.begin(self._tell_of_life(call), "tell a writer to wait")
+        self._check_write(call.request, from_node=from_node)
+        reception = Reception(self._me, call, self._config)
+        telling = tasks.begin(self._tell_of_waits(call, reception, from_node=from_node), "tell a writer to wait")
         try:
-            if call.actor.role is not Role.NODE and not from_node:
-                await self._may_write(request.put, call.actor)
-            async with self._place(from_node=from_node), asyncio.timeout(self._config.block_s):
-                return await self._take(call)
+            if not from_node:
+                return await self._take_from_client(call, reception)
+            async with self._place(from_node=True):
+                return await reception.run(call.request, self._blocks, self._peers)
+        finally:
+            telling.cancel()
+
+    async def _take_from_client(self, call: Call[WriteBlock], reception: Reception) -> WriteBlockResponse:
+        request, block_s = call.request, self._config.block_s
+        if call.actor.role is not Role.NODE:
+            await self._may_write(request.put, call.actor)
+        try:
+            async with self._place(from_node=False), call.stall_timeout(block_s) as self._of_clients[reception]:
+                request = msgspec.structs.replace(request, whole=self._must_show(request.block, call.actor))
+                response = await reception.run(request, self._blocks, self._peers)
         except TimeoutError:
             raise DeadlineExceeded(
-                f"block {request.block[:16]} had not arrived after {self._config.block_s:.0f} s, "
-                "which is the limit for one block"
+                f"block {request.block[:16]} had not arrived after {block_s:.0f} s, which is the limit for one block"
             ) from None
         finally:
-            if telling is not None:
-                telling.cancel()
+            self._of_clients.pop(reception, None)
+        if request.put:
+            self._heard(request.put, request.block, request.size, response.stored)
+        return response
 
-    async def _tell_of_life(self, call: Call[Any]) -> None:
-        """Send an empty item now and then. A client that hears nothing takes this node for frozen,
-        and begins again at another one."""
-        with suppress(IdunnoError):
+    async def _tell_of_waits(self, call: Call[WriteBlock], reception: Reception, *, from_node: bool) -> None:
+        """Tell the sender what its block waits for. A client that hears nothing takes this node for
+        frozen, and begins again at another one."""
+        with suppress(IdunnoError):  # the call has ended
             while True:
-                await call.send()
-                await asyncio.sleep(self._config.stall_s)
+                await asyncio.sleep(TELL_S)
+                limit = self._of_clients.get(reception)
+                waiting = reception.waiting if from_node or limit is not None else self._queue_waits_for()
+                if limit is not None and waiting.is_for_others:
+                    limit.extend(TELL_S)
+                await call.send(note=pack(waiting))
+
+    def _queue_waits_for(self) -> Waiting:
+        """What holds up the oldest of the clients' blocks, and so those without a place."""
+        waiting = next((reception.waiting for reception in self._of_clients), Waiting("disk", self._me))
+        return Waiting("slot", self._me) if waiting.cause == "sender" else waiting
 
     def _check_write(self, request: WriteBlock, *, from_node: bool) -> None:
         check_block_id(request.block)
@@ -192,64 +216,6 @@ class DataNode:
             self._writing -= 1
             self._writes.release()
 
-    async def _take(self, call: Call[WriteBlock]) -> WriteBlockResponse:
-        """Receive the block into every copy at once; the response is the sum of theirs."""
-        request = call.request
-        if call.peer.node is None or call.peer.node == self._me:
-            request = msgspec.structs.replace(request, whole=self._must_show(request.block, call.actor))
-        copies: list[Copy] = []
-        if self._me in request.chain:
-            copies.append(LocalCopy(self._me, self._blocks, request))
-        if rest := [node for node in request.chain if node != self._me]:
-            onward = msgspec.structs.replace(request, chain=rest)
-            # This is a second less than this node has itself, so that the response about them still
-            # gets back.
-            timeout_s = max(0.1, call.remaining_s() - 1.0)
-            copies.append(RemoteCopies(self._peers, onward, self._config, timeout_s))
-        async with AsyncExitStack() as closing:
-            for copy in copies:
-                # Each copy is closed, even if this is cancelled while another one closes. The
-                # copies on other nodes come first: those nodes hear at once that nothing more
-                # comes, however slow the disk is here.
-                closing.push_async_callback(copy.close)
-            await asyncio.gather(*(copy.begin() for copy in copies))
-            await self._receive(call, copies)
-            responses = await asyncio.gather(*(copy.finish() for copy in copies))
-        stored: list[NodeId] = [node for response in responses for node in response.stored]
-        failed: list[CopyFailure] = [failure for response in responses for failure in response.failed]
-        if request.put and (call.peer.node is None or call.peer.node == self._me):
-            self._heard(request.put, request.block, request.size, stored)
-        return WriteBlockResponse(stored, failed)
-
-    async def _receive(self, call: Call[WriteBlock], copies: list[Copy]) -> None:
-        """Give each item of the stream to all copies. Returns early when none needs more."""
-        received, size = 0, call.request.size
-        while any(copy.wants for copy in copies):
-            item = await self._in_time(call.receive(), f"nothing arrived of block {call.request.block[:16]}")
-            if item is None:
-                if received != size:
-                    raise InvalidArgument(f"block {call.request.block[:16]} ended after {received} of {size} bytes")
-                return
-            received += len(item.body)
-            if received > size:
-                raise InvalidArgument(
-                    f"block {call.request.block[:16]} was announced with {size} bytes, but more arrived"
-                )
-            if item.body:
-                # The chain comes first: its bytes are in progress while this waits for the disk
-                # here.
-                for copy in reversed(copies):
-                    await copy.append(item.body)
-
-    async def _in_time(self, step: Coroutine[Any, Any, T], late: str) -> T:
-        """Do a step of the caller's stream in time. A caller that stands still must not keep a
-        place that others wait for."""
-        try:
-            async with asyncio.timeout(self._config.idle_s):
-                return await step
-        except TimeoutError:
-            raise DeadlineExceeded(f"{late} for {self._config.idle_s:.0f} s") from None
-
     # -- reading -----------------------------------------------------------------------------------
 
     async def read(self, call: Call[ReadBlock]) -> Empty:
@@ -281,14 +247,21 @@ class DataNode:
     @asynccontextmanager
     async def _turn(self, call: Call[ReadBlock]) -> AsyncIterator[None]:
         """A slot for a block that is being sent to a client."""
-        telling = tasks.begin(self._tell_of_life(call), "tell a reader to wait") if self._sends.locked() else None
+        with keeping_alive(call, self._config.stall_s) if self._sends.locked() else nullcontext():
+            await self._sends.acquire()
         try:
-            async with self._sends:
-                await tasks.end(telling)
-                yield
+            yield
         finally:
-            if telling is not None:
-                telling.cancel()
+            self._sends.release()
+
+    async def _send_piece(self, call: Call[ReadBlock], piece: memoryview, note: bytes) -> None:
+        """A reader that stands still must not keep a place that others wait for."""
+        idle_s = self._config.idle_s
+        try:
+            async with call.stall_timeout(idle_s):
+                await call.send(piece, note)
+        except TimeoutError:
+            raise DeadlineExceeded(f"nothing was taken of block {call.request.block[:16]} for {idle_s:.0f} s") from None
 
     async def _send_from_any(self, call: Call[ReadBlock], at: int, end: int) -> None:
         request = call.request
@@ -298,7 +271,7 @@ class DataNode:
             try:
                 async with aclosing(self._pull(node, call, at, end)) as pieces:
                     async for piece in pieces:
-                        await self._in_time(call.send(piece, note), f"nothing was taken of block {request.block[:16]}")
+                        await self._send_piece(call, piece, note)
                         note = b""
                         at += len(piece)
                 return
@@ -332,9 +305,10 @@ class DataNode:
                     async for piece in pieces:
                         yield piece
                 return
-            async with aclosing(self._pull_remote(node, call, at, end)) as pieces:
-                async for piece in pieces:
-                    yield piece
+            with keeping_alive(call, self._config.stall_s):  # the reader cannot see that this link is slow
+                async with aclosing(self._pull_remote(node, call, at, end)) as pieces:
+                    async for piece in pieces:
+                        yield piece
         except IdunnoError as error:
             raise _SourceFailed(error) from error
 
@@ -361,7 +335,7 @@ class DataNode:
         async with self._peers.to(node, Lane.BULK).open(READ_BLOCK, request, timeout_s=timeout_s) as stream:
             while True:
                 try:
-                    async with asyncio.timeout(self._config.stall_s):
+                    async with stream.stall_timeout(self._config.stall_s):
                         item = await stream.receive()
                 except TimeoutError:
                     raise DeadlineExceeded(f"node {node} sent nothing for {self._config.stall_s:.0f} s") from None
@@ -372,7 +346,7 @@ class DataNode:
                     raise Corrupt(f"node {node} sent more of block {request.block[:16]} than it was asked for")
                 yield memoryview(item.body)
             try:
-                async with asyncio.timeout(self._config.stall_s):
+                async with stream.stall_timeout(self._config.stall_s):
                     # This raises Corrupt when the whole block was not what its name says.
                     await stream.response()
             except TimeoutError:

@@ -31,9 +31,20 @@ from idunno.coordinator.ports import Coordination
 from idunno.sdfs.core.api import READ_BLOCK, ReadBlock
 from idunno.sdfs.core.block_id import check_block_id
 from idunno.sdfs.core.config import SdfsConfig
-from idunno.sdfs.core.messages import COPY, DROP, HAVE_BLOCK, Copy, CopyResponse, Drop, HaveBlock, HaveBlockResponse
+from idunno.sdfs.core.messages import (
+    COPY,
+    COPY_S,
+    DROP,
+    HAVE_BLOCK,
+    Copy,
+    CopyResponse,
+    Drop,
+    HaveBlock,
+    HaveBlockResponse,
+)
+from idunno.sdfs.node.keepalive import keeping_alive
 from idunno.sdfs.store.blocks import BlockStore, BlockWriter
-from idunno.wire.calls import Call, Empty, Lane, Peers, Registrar
+from idunno.wire.calls import Call, Empty, Lane, Peers, Registrar, Stream
 
 T = TypeVar("T")
 
@@ -56,6 +67,7 @@ class Orders:
         self._term = Term(0)
         self._turn = asyncio.Lock()
         self._waiting = 0
+        self._awaits_source = False
         self._rested_s = 0.0  # when the pauses for all copies so far will be over
 
     def register(self, registrar: Registrar) -> None:
@@ -116,15 +128,20 @@ class Orders:
             raise Exhausted(f"{self._waiting} copies are waiting for their turn here, which is the limit")
         self._waiting += 1
         try:
-            async with self._turn:
-                await self._rest()
-                await self._coordinator.read(BARRIER_S)
-                self._check_term(request.term)
-                if request.block not in self._coordinator.machine.references:
-                    raise Conflict(f"nothing refers to block {request.block[:16]} any more")
-                return await self._copy(request)
+            # The leader waits for a slow link, but not for a disk that hangs.
+            with keeping_alive(call, self._config.stall_s, only_if=lambda: self._awaits_source):
+                return await self._copy_in_turn(request)
         finally:
             self._waiting -= 1
+
+    async def _copy_in_turn(self, request: Copy) -> CopyResponse:
+        async with self._turn:
+            await self._rest()
+            await self._coordinator.read(BARRIER_S)
+            self._check_term(request.term)
+            if request.block not in self._coordinator.machine.references:
+                raise Conflict(f"nothing refers to block {request.block[:16]} any more")
+            return await self._copy(request)
 
     async def _rest(self) -> None:
         wait_s = self._rested_s - REST_OWED_S - asyncio.get_running_loop().time()
@@ -168,31 +185,34 @@ class Orders:
         ask = ReadBlock(request.block, 0, request.size, local_only=True)
         writer = await self._blocks.begin(request.block, request.size)
         try:
-            async with self._peers.to(source, Lane.BULK).open(READ_BLOCK, ask, timeout_s=self._config.copy_s) as stream:
+            async with self._peers.to(source, Lane.BULK).open(READ_BLOCK, ask, timeout_s=COPY_S) as stream:
                 received = 0
                 while received < request.size:
-                    item = await self._in_time(stream.receive(), source)
+                    item = await self._in_time(stream, stream.receive(), source)
                     if item is None:
                         break
                     received += len(item.body)
                     if received > request.size:
                         raise Corrupt(f"node {source} sent more than block {request.block[:16]} has")
                     await writer.append(item.body)
-                await self._in_time(stream.response(), source)
+                await self._in_time(stream, stream.response(), source)
             await _finish(writer)
         finally:
             await writer.close()
 
-    async def _in_time(self, step: Awaitable[T], source: NodeId) -> T:
+    async def _in_time(self, stream: Stream[Empty], step: Awaitable[T], source: NodeId) -> T:
         """Raises Unavailable for a source that is busy or whose disk fails, because this node is
         not to blame for that."""
+        self._awaits_source = True
         try:
-            async with asyncio.timeout(self._config.stall_s):
+            async with stream.stall_timeout(self._config.stall_s):
                 return await step
         except (DiskFailed, Exhausted) as error:
             raise Unavailable(f"node {source} cannot give it now: {error}") from error
         except TimeoutError:
             raise DeadlineExceeded(f"node {source} sent nothing for {self._config.stall_s:.0f} s") from None
+        finally:
+            self._awaits_source = False
 
 
 async def _finish(writer: BlockWriter) -> None:

@@ -15,19 +15,21 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.errors import IdunnoError, InvalidArgument, Unavailable
+from idunno.base.errors import DeadlineExceeded, IdunnoError, InvalidArgument, Unavailable
 from idunno.base.ids import BlockId, NodeId
 from idunno.sdfs.core.block_id import block_id, check_block_id
+from idunno.sdfs.core.messages import COPY_S
 from idunno.sdfs.small.index import SLICE
 from idunno.sdfs.small.store import SmallStore
-from idunno.wire.calls import Call, Empty, Lane, Method, Peers, Registrar, Role
+from idunno.wire.calls import Call, Empty, Lane, Method, Peers, Registrar, Role, Stream
 
 log = logging.getLogger("idunno.sdfs")
 
 BATCH: Final = 1_024
 """At most 4 MiB of contents, a quarter of what the store's queue takes; their names fit a frame's
 header."""
-BATCH_S: Final = 30.0
+STALL_S: Final = 30.0
+"""For a batch, without the time in a slow connection's queue."""
 
 
 class ReadSmall(msgspec.Struct, frozen=True):
@@ -88,12 +90,19 @@ class SmallCopies:
         wanted = list(missing)
         for at in range(0, len(wanted), BATCH):
             request = ReadSmall(wanted[at : at + BATCH])
-            async with self._peers.to(source, Lane.BULK).open(READ_SMALL, request, timeout_s=BATCH_S) as stream:
-                while (item := await stream.receive()) is not None:
-                    content = bytes(item.body)
-                    block = block_id(content)
-                    if block in missing:
-                        await self._small.keep_surely(block, content)
-                        del missing[block]
-                await stream.response()
+            opening = self._peers.to(source, Lane.BULK).open(READ_SMALL, request, timeout_s=COPY_S)
+            try:
+                async with opening as stream, stream.stall_timeout(STALL_S):
+                    await self._keep_all(stream, missing)
+            except TimeoutError:
+                raise DeadlineExceeded(f"a batch of small contents stalled for {STALL_S:.0f} s") from None
             await self._small.flush()
+
+    async def _keep_all(self, stream: Stream[Empty], missing: dict[BlockId, None]) -> None:
+        while (item := await stream.receive()) is not None:
+            content = bytes(item.body)
+            block = block_id(content)
+            if block in missing:
+                await self._small.keep_surely(block, content)
+                del missing[block]
+        await stream.response()

@@ -34,6 +34,7 @@ from idunno.sdfs.small.fetch import SmallCopies
 from idunno.sdfs.small.store import SmallStore
 from idunno.sdfs.store.blocks import BlockStore
 from idunno.wire.calls import A, Actor, Call, Caller, Empty, Handler, Lane, Method, Peer, Q, Role, Stream
+from idunno.wire.client_session import ClientStream
 from idunno.wire.loopback import LocalCaller
 from idunno.wire.server import Server
 from tests.support import loops
@@ -206,7 +207,10 @@ class Dead:
         raise self._error()
 
     def open(self, method: Method[Q, A], request: Q, *, timeout_s: float, actor: Actor | None = None) -> Stream[A]:
-        raise self._error()
+        async def connect(timeout_s: float):
+            raise self._error()
+
+        return ClientStream(connect, method, request, timeout_s, actor)
 
     def notify(self, method: Method[Q, Empty], request: Q | msgspec.Raw, body: Buffer = b"") -> bool:
         return False

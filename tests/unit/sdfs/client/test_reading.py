@@ -225,7 +225,7 @@ def test_an_entry_node_that_starts_again_twice_says_nothing_about_the_block() ->
         async def receive() -> Item | None:
             return await anext(coming, None)
 
-        yield SimpleNamespace(receive=receive, response=lambda: asyncio.sleep(0))
+        yield SimpleNamespace(receive=receive, response=lambda: asyncio.sleep(0), stall_timeout=asyncio.timeout)
 
     async def hashed(work: Callable[[], T]) -> T:
         return work()

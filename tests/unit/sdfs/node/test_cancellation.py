@@ -16,6 +16,7 @@ from idunno.sdfs.core.api import WriteBlock, WriteBlockResponse
 from idunno.sdfs.core.block_id import block_id
 from idunno.sdfs.store.blocks import BlockStore
 from idunno.wire.calls import Actor, Item, Peer, Role
+from idunno.wire.stalls import StallTimeout
 from tests.unit.coordinator.fakes import FakeCall
 from tests.unit.sdfs.world import CONFIG, Node, World, content_of, until
 
@@ -30,6 +31,9 @@ class Sending(FakeCall):
 
     async def receive(self) -> Item | None:  # type: ignore[override]
         return self.items.pop(0)
+
+    def stall_timeout(self, limit_s: float) -> StallTimeout:
+        return StallTimeout(limit_s, lambda: None)
 
 
 def is_at_rest(node: Node) -> bool:

@@ -36,6 +36,8 @@ class Stream:
     async def response(self) -> Empty:
         return Empty()
 
+    stall_timeout = staticmethod(asyncio.timeout)
+
 
 class Peers:
     """Answers as each node's `small.read` would, or refuses."""
