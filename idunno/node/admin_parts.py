@@ -65,6 +65,7 @@ class AdminParts(Parts):
             None if self.serving is None else self.serving.gateway,
             self.databases,
         )
+        report.link_problems = self.link_monitor.problems
         if self.serving is not None:
             report.address_problems = self.serving.problems
         self.health = HealthExchange(self.context, report, self.slowdown)

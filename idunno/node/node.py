@@ -165,6 +165,7 @@ class Node(AdminParts):
         self.agent.background.begin(self.gpu_inventory.complete(), "discovery of GPUs")
         self.agent.background.begin(self.volume_moves.check_for_ever(), "moves of volumes")
         self.health.start(self._tasks_of("health"), None if self.dashboard is None else self.dashboard.drift_tracker)
+        self.link_monitor.start(self._tasks_of("links"))
         self.schedules.start(self._tasks_of("schedules"))
         self.user_code.start()
         self._to_stop.add("trainings", self.user_code.stop)

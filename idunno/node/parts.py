@@ -29,7 +29,7 @@ from idunno.features.batches.service import BatchService
 from idunno.features.canary.service import CanaryService
 from idunno.features.config.service.handlers import ConfigService
 from idunno.features.config.service.processes import ClusterSettings
-from idunno.features.connectivity.api import PROBE_LINK, respond_to_probe
+from idunno.features.connectivity.service.monitor import LinkMonitor
 from idunno.features.dashboard.service.service import DashboardService
 from idunno.features.datasets.service import DatasetService
 from idunno.features.discarded.service.databases import Databases
@@ -241,7 +241,9 @@ class Parts:
         self.digests = Digests(self.coordinator, self.peers, self.server, differs=self.fencing.differs)
         self.upgrades = Upgrades(self.coordinator, self.peers, self.server, problem=lambda: self.driver.problem or "")
         AddressCheck(self.server, coordination.enrolment.check_token)
-        self.server.register(PROBE_LINK, respond_to_probe)
+        self.link_monitor = LinkMonitor(
+            self.driver, self.machine, self.membership.view, self.peers, self.server, self.slowdown
+        )
         self._make_files()
         self.departures = Departures(
             self.coordinator,
@@ -256,7 +258,7 @@ class Parts:
             self.membership.view, lambda: asyncio.get_running_loop().time(), self.slowdown
         )
         stalled = StalledFollowers(
-            self.early_failures.view,
+            lambda: self.link_monitor.view(self.early_failures.view()),
             lambda: self.driver.followers(),
             lambda: (self.driver.term, self.driver.commit),
             lambda: asyncio.get_running_loop().time(),
@@ -446,6 +448,7 @@ class Parts:
             config=sdfs,
             rng=self.platform.rng,
             fetch=self.small_copies.fetch,
+            link_problem=self.link_monitor.problem,
         )
         self.datanode = DataNode(
             self.me,

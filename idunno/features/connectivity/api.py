@@ -8,8 +8,8 @@ import msgspec
 
 from idunno.wire.calls import Call, Empty, Method, Reply, Role
 
-PROBE_BYTES: Final = 20_000
-"""It fills two packets even with jumbo frames."""
+PROBE_BYTES: Final = 10_000
+"""It fills a packet even with jumbo frames."""
 
 
 class Probe(msgspec.Struct, frozen=True):

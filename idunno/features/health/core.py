@@ -26,6 +26,7 @@ REPORTED_KINDS: Final = frozenset(
         "system-limit",
         "gateway",
         "consensus",
+        "node-link",
     )
 ) | {"public-address", "host-name", "domain-port", "keyless-access"}
 PER_KIND_MAX: Final = 100

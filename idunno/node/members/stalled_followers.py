@@ -69,7 +69,7 @@ class StalledFollowers:
         if self._now_s() - seen.moved_s >= STILL_S:
             seen.wanted = commit
             reason = (
-                f"it responds, but has not synced the log for {STILL_S:.0f} s: its disk fails, is full or hangs"
+                f"it responds, but has not synced the log for {STILL_S:.0f} s: its disk or its link is at fault"
                 if not follower.installing
                 else "it responds, and is receiving a snapshot: it was away for long, or is new"
             )

@@ -41,6 +41,7 @@ KINDS: Final = {
     "volume-down": ("apps are down without their volumes", "idunno volume ls"),
     "clock": ("wrong clocks", "idunno clock"),
     "node-failed": ("machines do not respond", "idunno members"),
+    "node-link": ("machines cannot exchange data with others", "idunno doctor"),
     "gateway": ("gateways do not respond", "idunno doctor"),
     "model-failing": ("models fail their requests", "idunno top"),
     "model-unready": ("models could not be set up", "idunno models"),

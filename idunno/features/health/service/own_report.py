@@ -55,6 +55,7 @@ class OwnReport:
         self._doubts = None if gateway is None else Doubts(node, gateway.stats.counts)
         self._failing: list[FailingVersion] = []
         self.address_problems: Callable[[], list[Attention]] = list
+        self.link_problems: Callable[[], list[Attention]] = list
         self._certificate: list[Attention] = []
         self._missed_polls = 0
 
@@ -92,6 +93,7 @@ class OwnReport:
             *map(core.unsaved_database, self._databases.models() if self._databases else ()),
             *self._certificate,
             *self.address_problems(),
+            *self.link_problems(),
         ]
         if self._driver.problem:
             problems.append(core.outside_consensus(name, self._driver.problem))

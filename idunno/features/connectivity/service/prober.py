@@ -1,0 +1,115 @@
+"""Finds the peers to which this node's link carries no data (decision 117)."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import logging
+from collections.abc import Callable
+from typing import Final
+
+from idunno.base.errors import IdunnoError
+from idunno.base.ids import NodeId
+from idunno.base.tasks import is_set_within, until_beat_s
+from idunno.features.connectivity.api import PROBE_BYTES, PROBE_LINK, Probe
+from idunno.features.connectivity.core import WITNESSES
+from idunno.membership.core.messages import MemberView
+from idunno.wire.peers import PeerPool
+
+log = logging.getLogger("idunno.node")
+
+ROUND_S: Final = 10.0
+QUICK_S: Final = 2.0
+"""A probe that takes longer is repeated with more time."""
+PATIENT_S: Final = 8.0
+"""The kernel's MTU probing begins after 3 to 7 s."""
+CONNECTIONS: Final = 2
+"""For a patient probe. On a busy link, a single one may lose the same packet several times."""
+PEERS_MAX: Final = 8
+"""The most doubtful peers, and the most broken links, that a node keeps."""
+
+
+class Prober:
+    """The probes of one node. `changed` is called when `broken` has changed."""
+
+    def __init__(
+        self,
+        me: NodeId,
+        members: Callable[[], list[MemberView]],
+        peers: PeerPool,
+        changed: Callable[[], None],
+        slowdown: int,
+    ) -> None:
+        self.broken: list[NodeId] = []
+        self._me, self._members, self._peers, self._changed, self._slowdown = me, members, peers, changed, slowdown
+        self._doubted: list[NodeId] = []
+        self._has_doubts = asyncio.Event()
+
+    def doubt(self, node: NodeId) -> None:
+        """Probe this peer now, because a transfer has stalled."""
+        if node not in (*self._doubted, *self.broken) and len(self._doubted) < PEERS_MAX:
+            self._doubted.append(node)
+            self._has_doubts.set()
+
+    async def run(self) -> None:
+        for number in itertools.count():
+            await is_set_within(self._has_doubts, until_beat_s(self._slowdown * ROUND_S))
+            self._has_doubts.clear()
+            doubted, self._doubted = self._doubted, []
+            if ring := self._ring():
+                # The successor finds a bad node within a round. The other one finds a bad pair.
+                await self._check(ring, {*doubted, ring[0].node, ring[number % len(ring)].node})
+            else:
+                self._set_broken([])
+
+    def _ring(self) -> list[MemberView]:
+        """The other live members, beginning with this node's successor."""
+        others = (one for one in self._members() if one.is_alive and one.node != self._me)
+        return sorted(others, key=lambda one: (one.node < self._me, one.node))
+
+    async def _check(self, ring: list[MemberView], chosen: set[NodeId]) -> None:
+        unknown = [one.node for one in ring if one.node in chosen and one.node not in self.broken]
+        late = await self._late_ones(unknown, QUICK_S, connections=1)
+        witnesses = [one.node for one in ring if one.node not in (*late, *self.broken)][:WITNESSES] if late else []
+        known = [one.node for one in ring if one.node in self.broken]
+        if failing := await self._late_ones([*known, *late, *witnesses], PATIENT_S, CONNECTIONS):
+            # A member that was suspected meanwhile may have been frozen, or cut off altogether.
+            heard = {node for node, _, _ in _active(ring) & _active(self._ring())}
+            failing = [node for node in failing if node in known or node in heard]
+        self._set_broken(failing[:PEERS_MAX])
+
+    async def _late_ones(self, nodes: list[NodeId], limit_s: float, connections: int) -> list[NodeId]:
+        """The nodes to which all of so many probes time out."""
+
+        async def is_late(node: NodeId) -> bool:
+            return all(await asyncio.gather(*(self._times_out(node, limit_s) for _ in range(connections))))
+
+        return list(itertools.compress(nodes, await asyncio.gather(*map(is_late, nodes))))
+
+    async def _times_out(self, node: NodeId, limit_s: float) -> bool:
+        limit_s *= self._slowdown
+        longer_s = 2 * limit_s  # so that only the outer timeout expires
+        try:
+            async with asyncio.timeout(limit_s), self._peers.separate(node, longer_s) as caller:
+                await caller.call(PROBE_LINK, Probe(PROBE_BYTES), timeout_s=longer_s, body=bytes(PROBE_BYTES))
+        except TimeoutError:
+            return True
+        except IdunnoError as error:  # a refusal has come through, as from a node before 0.8.0
+            log.debug("probe refused", extra={"node_id": node, "error": str(error)})
+        return False
+
+    def _set_broken(self, broken: list[NodeId]) -> None:
+        changed, self.broken = set(broken) ^ set(self.broken), broken
+        for node in sorted(changed):
+            if node in broken:
+                log.warning("link carries no data", extra={"node_id": node})
+            else:
+                log.info("link is no longer broken", extra={"node_id": node})
+            self._peers.reset(node)
+        if changed:
+            self._changed()
+
+
+def _active(members: list[MemberView]) -> set[tuple[NodeId, int, int]]:
+    """The active members, each with the numbers that a restart or a suspicion raises."""
+    return {(one.node, one.boot, one.incarnation) for one in members if one.state == "active"}
