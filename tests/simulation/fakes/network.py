@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from math import log
 from typing import TYPE_CHECKING, Any, Final
 
+from tests.simulation.fakes.links import GIVE_UP_S, RTO_FIRST_S, RTO_MAX_S, Links, SendBuffer
 from tests.simulation.fakes.loop import Scheduler, SimLoop, State
 
 if TYPE_CHECKING:
@@ -27,11 +28,7 @@ if TYPE_CHECKING:
 
 WINDOW_BYTES: Final = 256 * 1024
 """Sent and not yet taken by the reader: the kernels' buffers of both ends together."""
-RTO_FIRST_S: Final = 0.2
-RTO_MAX_S: Final = 5.0
-GIVE_UP_S: Final = 30.0
-"""TCP_USER_TIMEOUT as wire/connection.py sets it: bytes that are unacknowledged for so long end the
-connection."""
+KEEPALIVE_S: Final = 10.0
 SYN_RETRY_S: Final = (1.0, 2.0, 4.0, 8.0, 16.0)
 
 Address = tuple[str, int]
@@ -85,6 +82,7 @@ class Network:
         self.quality = Quality()
         self.slow: dict[tuple[str, str], Quality] = {}
         """Wires from one address to another that differ."""
+        self.links = Links(scheduler)
         self.hosts: dict[str, Host] = {}
         self.names: dict[str, str] = {}
         self.blocked: Counter[tuple[str, str, str]] = Counter()
@@ -125,7 +123,11 @@ class Network:
         if host is None or not self.passes(source[0], target[0], "udp"):
             return
         quality, rng = self.wire(source[0], target[0]), self.rng
+        if not self.links.fits(source[0], target[0], len(data)):
+            return
         delay = self.delay_s(quality, len(data))
+        if self.links.narrow:
+            delay += self.links.wait_s(source[0], target[0], len(data))
         if quality.reorder and rng.random() < quality.reorder:
             self.counts["udp reordered"] += 1
             delay += rng.random() * quality.reorder_s
@@ -336,6 +338,7 @@ class Stream(asyncio.Transport):
         self._arrives = 0.0  # when the last segment under way arrives: none overtakes it
         self._retry = False
         self._rto, self._stalled_since = RTO_FIRST_S, 0.0
+        self._kernel = SendBuffer(host.network.links, host.address, remote[0], self._deliver, self._give_up)
         # Receiving.
         self._in: deque[bytes | None] = deque()  # None: the other side's end
         self._paused_reading = self.waits_to_read = False
@@ -456,12 +459,25 @@ class Stream(asyncio.Transport):
             self._pump()
 
     def _send(self, data: bytes | None) -> None:
+        if self._kernel.unsent or self.host.network.links.affect(self.host.address, self.remote[0]):
+            self._kernel.put(data)
+        else:
+            self._deliver(data, 0.0)
+
+    def _deliver(self, data: bytes | None, queued_s: float) -> None:
         network, scheduler = self.host.network, self.loop.scheduler
         quality = network.wire(self.host.address, self.remote[0])
-        self._arrives = max(self._arrives, scheduler.now + network.delay_s(quality, len(data or b"")))
+        self._arrives = max(self._arrives, scheduler.now + queued_s + network.delay_s(quality, len(data or b"")))
         self.peer.loop.deliver_at(self._arrives, self.peer.arrived, data)
 
+    def _give_up(self) -> None:
+        """The other end is not told: it finds out when it sends something, or a keepalive."""
+        now = self.loop.scheduler.now
+        self.loop.deliver_at(now, self._end, TimeoutError(errno.ETIMEDOUT, "connection timed out"))
+        self.peer.loop.deliver_at(now + KEEPALIVE_S, self.peer.reset)
+
     def _send_reset(self, not_before: float = 0.0) -> None:
+        self._kernel.unsent.clear()
         network = self.host.network
         if network.passes(self.host.address, self.remote[0], "tcp"):
             delay = network.delay_s(network.wire(self.host.address, self.remote[0]), 60)
@@ -530,6 +546,7 @@ class Stream(asyncio.Transport):
             return
         self._lost = True
         if silently:
+            self._kernel.unsent.clear()
             # Nobody acknowledges any more: the other end finds out when TCP gives up.
             scheduler = self.loop.scheduler
             self.peer.loop.deliver_at(scheduler.now + GIVE_UP_S, self.peer.reset)
@@ -540,7 +557,9 @@ class Stream(asyncio.Transport):
         if self._lost:
             return
         self._lost = True
-        if error is None and self.peer._flying_bytes:
+        if error is not None:
+            self._kernel.unsent.clear()
+        elif self.peer._flying_bytes:
             # What is still under way to here finds nobody. Its machine says so, also when the
             # process is gone by then.
             self._send_reset(not_before=self.peer._arrives)
