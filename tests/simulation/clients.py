@@ -110,14 +110,24 @@ class Promises:
 class Client:
     """One user's program. `begin` work on it; `inside` runs something and waits for it."""
 
-    def __init__(self, world: World, number: int, promises: Promises, nodes: list[Machine] | None = None) -> None:
-        """`nodes`: the only ones that it connects to."""
+    def __init__(
+        self,
+        world: World,
+        number: int,
+        promises: Promises,
+        nodes: list[Machine] | None = None,
+        *,
+        in_order: bool = False,
+    ) -> None:
+        """`nodes`: the only ones that it connects to. `in_order`: it begins with the first."""
         self.world, self.promises, self.name = world, promises, f"c{number}"
         self.host = Host(world.network, f"10.0.1.{number}", certificate_of(ADMIN))
         self.loop = self.host.loop = new_loop(world.scheduler, self.name, self.host)
         self.rng = random.Random(f"{world.seed} client {number}")
         self.stopping = False
         self.outages: list[tuple[str, int]] = []  # the versions whose deploy has announced one
+        self.waits: list[tuple[float, str]] = []  # when it was told why a transfer waits, and what
+        self._in_order = in_order
         self._working: list[asyncio.Future[None]] = []
         world.know_client(self.host)
         endpoints = tuple(TcpEndpoint(machine.address, PORT, machine.name) for machine in nodes or world.machines)
@@ -131,7 +141,9 @@ class Client:
             # The session belongs to the client's loop: it is made there.
             if not hasattr(self, "session"):
                 self.session = Session(self._place, _dial, self.rng)
-                self.files = FileClient(self.session.caller, offload=_inline, rng=self.rng)
+                if self._in_order:
+                    self.session._now = 0
+                self.files = FileClient(self.session.caller, offload=_inline, rng=self.rng, waits=self._note_wait)
             try:
                 result = await work()
             except Exception as error:  # noqa: BLE001 - carried over to who waits
@@ -141,6 +153,9 @@ class Client:
 
         self.loop.call_soon(lambda: self.loop.create_task(do()))
         return answer
+
+    def _note_wait(self, error: IdunnoError, waited_s: float) -> None:
+        self.waits.append((self.world.scheduler.now, str(error)))
 
     def begin(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         self._working.append(self.inside(work))

@@ -1,0 +1,204 @@
+"""A link that passes pings and loses full-size packets is named, and stops no write."""
+
+import asyncio
+import itertools
+from functools import partial
+
+import pytest
+
+from idunno.base.errors import IdunnoError
+from tests.simulation.links.support import SAID_S, Site
+
+FIRST_S, NEXT_S, NAMED_S = 30, 3, 60
+SIZE = 5_000_000
+
+
+async def named(site, asked):
+    """The nodes whose links the status of this node names."""
+    status = await site.status(asked)
+    return {problem.node for problem in status.attention if "link" in problem.kind}
+
+
+async def until_named(site, asked, suspects, since):
+    while not (names := await named(site, asked)):
+        assert site.now - since < NAMED_S
+        await asyncio.sleep(2)
+    assert names <= {machine.name for machine in suspects}
+    assert not (await site.status(asked)).healthy
+
+
+async def assert_calm(site, seconds=60):
+    """No leader hands over, and no node comes and goes."""
+    leader = await site.world.has_leader()
+    before = site.cluster.checkers.elections, leader.node.machine.roster.nodes()
+    await asyncio.sleep(seconds)
+    assert (site.cluster.checkers.elections, leader.node.machine.roster.nodes()) == before
+
+
+async def assert_recovery(site, client):
+    site.links.packet_bytes_max.clear()
+    since = site.now
+    while not (status := await site.status(await site.world.has_leader())).healthy or status.copies_missing:
+        assert site.now - since < 120, status.why
+        await asyncio.sleep(2)
+    response = await site.put(client, site.content(SIZE), timeout_s=NEXT_S)
+    assert (response.copies, response.degraded) == (min(4, len(site.world.machines)), False)
+
+
+async def assert_puts_go_on(site, client, chain=None):
+    nodes = len(site.world.machines)
+    for limit_s in (FIRST_S, NEXT_S, NEXT_S):
+        began = site.now
+        response = await site.put(client, site.content(SIZE), chain=chain, timeout_s=120)
+        assert site.now - began < limit_s
+        assert (response.copies, response.degraded) == (min(4, nodes - 1), nodes <= 4)
+
+
+@pytest.mark.parametrize("place", ["entry", "middle", "last", "leader", "leader and entry"])
+@pytest.mark.parametrize("nodes", [3, 5, 7])
+def test_writes_go_on_without_the_node_and_repair_follows(nodes, place):
+    async def story(site):
+        bad = site.leader if "leader" in place else site.followers[0]
+        order = [machine for machine in site.world.machines if machine is not bad]
+        order.insert(0 if "entry" in place else min(nodes, 4) - 1 if place == "last" else 1, bad)
+        client, since = site.client(*order), site.now
+        site.limit(site.around(bad, client))
+        await assert_puts_go_on(site, client, order[1:4])
+        await until_named(site, order[1] if order[0] is bad else order[0], [bad], since)
+        await asyncio.sleep(20)
+        await assert_calm(site)
+        assert site.ever_failed == {bad.name}
+        await assert_recovery(site, client)
+        if nodes == 3:
+            assert site.blocks_on(bad) == 4
+
+    Site(f"{place} of {nodes}", nodes).run(story)
+
+
+@pytest.mark.parametrize("who", ["leader", "follower"])
+@pytest.mark.parametrize("how", ["in", "out", "no handshake"])
+def test_one_direction_or_a_lower_limit_is_handled_alike(how, who):
+    async def story(site):
+        bad = site.leader if who == "leader" else site.followers[0]
+        good = [machine for machine in site.world.machines if machine is not bad]
+        client, since = site.client(*good), site.now
+        pairs = {"in": [(one, bad) for one in good], "out": [(bad, one) for one in good]}.get(how, site.around(bad))
+        site.limit(pairs, 1_000 if how == "no handshake" else 1_420)
+        await site.put(client, site.content(SIZE), chain=[bad, good[1]], timeout_s=FIRST_S)
+        await until_named(site, good[0], [bad], since)
+        await asyncio.sleep(20)
+        await assert_calm(site)
+        assert (await site.put(client, site.content(SIZE), timeout_s=NEXT_S)).copies == 2
+        assert site.ever_failed == {bad.name}
+
+    Site(f"{how} {who}", 3).run(story)
+
+
+@pytest.mark.parametrize("who", ["leader", "follower", "last follower"])
+@pytest.mark.parametrize("nodes", [2, 3, 7])
+def test_status_names_the_node_without_any_traffic(nodes, who):
+    async def story(site):
+        bad = {"leader": site.leader, "follower": site.followers[0], "last follower": site.followers[-1]}[who]
+        since, suspects = site.now, site.world.machines if nodes == 2 else [bad]
+        site.limit(site.around(bad))
+        for asked in site.world.machines:
+            await until_named(site, asked, suspects, since)
+        await asyncio.sleep(10)
+        await assert_calm(site)
+        assert site.ever_failed <= {bad.name}
+
+    Site(f"idle {who} of {nodes}", nodes).run(story)
+
+
+@pytest.mark.parametrize("traffic", [True, False])
+@pytest.mark.parametrize(("nodes", "a", "b"), [(3, 0, 1), (3, 0, 2), (3, 1, 2), (5, 0, 2), (5, 1, 3), (5, 2, 4)])
+def test_one_bad_pair_costs_one_of_its_nodes(nodes, a, b, traffic):
+    async def story(site):
+        machines = [site.leader, *site.followers]
+        pair, since = [machines[a], machines[b]], site.now
+        others = [machine for machine in machines if machine not in pair]
+        site.limit(itertools.permutations(pair))
+        if traffic:
+            client = site.client(pair[0], *others)
+            await site.put(client, site.content(SIZE), chain=[pair[1], *others], timeout_s=FIRST_S)
+        await until_named(site, others[0], pair, since)
+        await asyncio.sleep(20)
+        await assert_calm(site)
+        assert site.ever_failed in ({pair[0].name}, {pair[1].name})
+        for entry in machines:
+            response = await site.put(site.client(entry, *others), site.content(SIZE), timeout_s=NEXT_S)
+            assert response.copies == min(4, nodes - 1)
+
+    Site(f"pair {a} {b} of {nodes}", nodes).run(story)
+
+
+@pytest.mark.parametrize("nodes", [2, 3, 5])
+def test_if_all_links_are_bad_a_put_says_why_and_never_makes_a_single_replica(nodes):
+    async def story(site):
+        client, since = site.client(site.leader), site.now
+        site.limit(itertools.permutations(site.world.machines, 2))
+        with pytest.raises(IdunnoError) as refused:
+            await site.put(client, site.content(SIZE), timeout_s=50)
+        assert names_any(str(refused.value), site.followers)
+        assert client.waits[0][0] - since < SAID_S
+        assert names_any(client.waits[0][1], site.followers)
+        await until_named(site, site.leader, site.world.machines, since)
+        await assert_calm(site)
+        assert site.ever_failed == set()
+        await assert_recovery(site, client)
+
+    Site(f"all of {nodes}", nodes).run(story)
+
+
+def names_any(text, machines):
+    return any(machine.name in text for machine in machines)
+
+
+@pytest.mark.parametrize("first", ["link", "death"])
+def test_a_bad_link_and_a_dead_node_leave_no_single_replica(first):
+    async def story(site):
+        (bad, dead), client = site.followers, site.client(site.leader)
+        steps = [partial(site.limit, site.around(bad)), partial(site.world.kill, dead.name)]
+        for step in steps if first == "link" else reversed(steps):
+            step()
+            await asyncio.sleep(40)
+        for size in (SIZE, 100):
+            try:
+                response = await site.put(client, site.content(size), timeout_s=20)
+            except IdunnoError:
+                continue
+            assert response.copies >= 2
+
+    Site(f"{first} first", 3).run(story)
+
+
+def test_a_client_whose_own_link_is_bad_gets_no_node_blamed():
+    async def story(site):
+        client, since = site.client(*site.world.machines), site.now
+        site.limit((client, machine) for machine in site.world.machines)
+        with pytest.raises(IdunnoError) as refused:
+            await site.put(client, site.content(SIZE), timeout_s=45)
+        assert names_any(str(refused.value), site.world.machines)
+        assert client.waits[0][0] - since < SAID_S
+        assert site.ever_failed == set()
+
+    Site("bad client", 3).run(story)
+
+
+@pytest.mark.parametrize("who", ["leader", "follower"])
+def test_a_job_and_a_get_go_on(who):
+    async def story(site):
+        bad = site.leader if who == "leader" else site.followers[0]
+        client, content = site.client(bad, *(one for one in site.world.machines if one is not bad)), site.content(SIZE)
+        await site.put(client, content, "file")
+        assert await client.inside(partial(client.deploy, "model"))
+        site.limit(site.around(bad, client))
+        since = site.now
+        assert await site.get(client, "file") == content
+        assert site.now - since < FIRST_S
+        await asyncio.sleep(since + FIRST_S - site.now)
+        await client.inside(partial(client.run_job, "model", 2_000, 200))
+        assert [job.info.state for job in site.cluster.promises.jobs.values()] == ["success"]
+        assert site.now - since < 2 * FIRST_S
+
+    Site(f"job {who}", 3).run(story)
