@@ -161,6 +161,7 @@ class SchedulerLeader:
             elif worker is not None and worker.boot < boot:
                 self._on_worker_lost(node, f"worker {worker.name} was restarted")
         self._present = now
+        self.dispatch.set_failed(frozenset(node for node, (presence, _) in now.items() if presence == "failed"))
         self._check_pauses()
         self.holders.check_all()
         self.recheck_members()

@@ -72,6 +72,7 @@ class Dispatch:
         self.health = Health()
         self.poison = PoisonRows()
         self.paused: frozenset[NodeId] = frozenset()
+        self._failed: frozenset[NodeId] = frozenset()
         self._holders: dict[str, set[NodeId]] = {}  # model -> workers that have it ready
         self.verdicts = Verdicts(
             self.health, self.poison, ready, self._holders, self._name, lambda node: node in self.paused, decisions
@@ -209,7 +210,16 @@ class Dispatch:
     def pause(self, nodes: frozenset[NodeId]) -> None:
         """Replace the set of paused nodes. Call `wake` afterwards."""
         changed, self.paused = self.paused ^ nodes, nodes
-        for node in changed:
+        self._update_ready(changed)
+
+    def set_failed(self, nodes: frozenset[NodeId]) -> None:
+        """Replace the nodes that count as failed. One with a bad disk or link still polls, but gets
+        no tasks. Call `wake` afterwards."""
+        changed, self._failed = self._failed ^ nodes, nodes
+        self._update_ready(changed)
+
+    def _update_ready(self, nodes: frozenset[NodeId]) -> None:
+        for node in sorted(nodes):
             worker = self.workers.get(node)
             if worker is not None:
                 self._set_models(worker, worker.loaded)
@@ -434,7 +444,7 @@ class Dispatch:
 
     def _set_models(self, worker: Worker, loaded: dict[str, set[int]]) -> None:
         worker.loaded = loaded
-        ready = loaded if worker.node not in self.paused else {}
+        ready = {} if worker.node in self.paused or worker.node in self._failed else loaded
         for model in worker.ready.keys() - ready.keys():
             self._holders[model].discard(worker.node)
             if not self._holders[model]:
