@@ -208,8 +208,10 @@ class Connection:
 
         Raises Unavailable if it could not be sent by its deadline, Exhausted, and InvalidArgument.
         """
-        await self.until_writable(pending)
         link, what = self._link, pending.what
+        # A stream's items wait for their turns, so its request need not.
+        if not pending.is_stream or (link is not None and link.buffered() > NOTIFY_BYTES_MAX):
+            await self.until_writable(pending)
         if link is None or self.closed:
             raise Unavailable(f"{self.label}: the connection is closed: {self._why or 'it was never opened'}")
         if len(self._pending) >= CALLS_MAX:

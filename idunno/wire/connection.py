@@ -46,8 +46,8 @@ class Link(Protocol):
 
     @property
     def paused(self) -> bool:
-        """Whether the link is over the high-water mark: then wait for `writable` before you send a
-        body."""
+        """Whether the link is over the high-water mark, or others wait: then wait for `writable`
+        before you send a body."""
         ...
 
     @property
@@ -61,7 +61,7 @@ class Link(Protocol):
         ...
 
     async def writable(self) -> None:
-        """Wait until the link is not paused. Raises ConnectionLost."""
+        """Wait for your turn to send one frame. Raises ConnectionLost."""
         ...
 
     def buffered(self) -> int:
@@ -102,7 +102,9 @@ class Wire(asyncio.BufferedProtocol):
     """
 
     def __init__(self, session: Session, decoder: FrameDecoder, *, hold_reading: bool) -> None:
-        self.paused = False
+        self.paused = False  # also while senders wait, so that each sends one frame in its turn
+        self._is_full = False
+        self._senders_waiting = 0
         self.decoder = decoder
         self._session = session
         self._hold_reading = hold_reading
@@ -148,13 +150,13 @@ class Wire(asyncio.BufferedProtocol):
             self.close(error)
 
     def pause_writing(self) -> None:
-        self.paused = True
+        self.paused = self._is_full = True
         if self._hold_reading and self._transport is not None:
             self._transport.pause_reading()
             self.traffic.is_reading = False
 
     def resume_writing(self) -> None:
-        self.paused = False
+        self.paused, self._is_full = self._senders_waiting > 0, False
         if self._hold_reading and self._transport is not None and not self._closed:
             self._transport.resume_reading()
             self.traffic.is_reading = True
@@ -215,10 +217,15 @@ class Wire(asyncio.BufferedProtocol):
             )
 
     async def writable(self) -> None:
-        await asyncio.sleep(0)  # the sender that has filled the buffer queues behind those that were woken with it
-        while self.paused and not self._closed:
-            self._changed.clear()
-            await self._changed.wait()
+        self._senders_waiting += 1
+        try:
+            await asyncio.sleep(0)  # a sender that has had its turn queues behind those that were woken with it
+            while self._is_full and not self._closed:
+                self._changed.clear()
+                await self._changed.wait()
+        finally:
+            self._senders_waiting -= 1
+            self.paused = self._is_full or self._senders_waiting > 0
         if self._closed:
             raise ConnectionLost("connection lost before this could be sent")
 
