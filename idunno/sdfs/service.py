@@ -239,6 +239,7 @@ class FileService:
             left_out=placed.left_out,
             proven=proven,
             next_step=placed.next_step,
+            entry=self._coordinator.machine.roster.name(self._me),
         )
 
     async def commit(self, call: Call[Commit]) -> PutResponse:

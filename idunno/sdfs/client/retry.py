@@ -146,7 +146,8 @@ class Asker:
         last = attempts.last
         if last is not None and (last.may_have_happened or not self.lost(method)) and not self.problem:
             raise last
-        said = self.problem or f"waiting for {method.name}" + (f" ({last})" if last is not None else "")
+        waiting = f"waiting for {method.name}" + (f" ({last})" if last is not None else "")
+        said = f"{self.problem}, then {waiting}" if self.problem else waiting
         raise DeadlineExceeded(
             f"{self.what} did not finish in {min(self.timeout_s, patience_s):g} s, {said}; give a longer timeout"
         ) from last

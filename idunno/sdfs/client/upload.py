@@ -60,7 +60,6 @@ CAUSES: Final = {
     "disk": "the disk of node {} is slow",
 }
 """By `Waiting.cause`."""
-NO_RESPONSE: Final = "the node that takes the upload has not confirmed it"
 
 KEEP_OPEN_S: Final = 600.0
 """Between signs that a put goes on: the leader waits an hour for the next (config.py,
@@ -112,6 +111,7 @@ class Upload:
         self._names.update((one.node, one.name) for one in (*self._placement.replicas, *self._placement.spares))
         self._generation += 1
         self._failed.clear()
+        self._cause = ""
         if self._placement.committed is None and (not proven or self.short()):
             self._look_at_room()
         return self._placement
@@ -210,7 +210,7 @@ class Upload:
                     # to place the block.
                     if not (may_pass(error) or isinstance(error, (Exhausted, StaleTerm))):
                         raise
-                    why = "; ".join(filter(None, (self._cause, str(error))))
+                    why = f"{self._awaited()}: {error}" if isinstance(error, DeadlineExceeded) else str(error)
                 else:
                     stored.update(dict.fromkeys(response.stored))
                     self._failed.update({failure.node: failure.error for failure in response.failed if failure.reached})
@@ -266,7 +266,7 @@ class Upload:
             try:
                 response = await send_block(stream, memoryview(content), self._heard)
             except TimeoutError:
-                raise DeadlineExceeded(f"the node that took block {block[:16]} has stalled") from None
+                raise DeadlineExceeded("the transfer has stalled") from None
         # Only nodes of the chain count, and one that the response does not mention has failed.
         said = {failure.node for failure in response.failed} | set(response.stored)
         self._failed.update({node: "did not respond" for node in chain if node not in said})
@@ -282,13 +282,22 @@ class Upload:
                 continue
             self._moved_s = self._now_s()
             if self.short():  # otherwise the content is late
-                self._asker.tell(self.lacking() or self._asker.problem or self._cause or NO_RESPONSE, QUIET_S)
+                self._asker.tell(self._asker.problem or self._awaited(), QUIET_S)
+
+    def _awaited(self) -> str:
+        assert self._placement is not None, "begin comes first"
+        if self._cause:
+            return self._cause
+        entry = self._placement.entry
+        return CAUSES["sender"].format(entry) if entry else "the node that takes the upload has not confirmed it"
 
     def _name(self, node: NodeId) -> str:
         return self._names.get(node, node)
 
     def _story(self, block: BlockId, stored: dict[NodeId, None], why: str) -> str:
-        return f"block {block[:16]} has {len(stored)} of {self._quorum()} copies ({why or 'no node could take it'})"
+        assert self._placement is not None, "begin comes first"
+        why = why or "; ".join(self._placement.left_out) or "no node could take it"
+        return f"block {block[:16]} has {len(stored)} of {self._quorum()} copies ({why})"
 
 
 def check_file_size(name: str, size: int) -> None:

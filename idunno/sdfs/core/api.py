@@ -45,6 +45,7 @@ class BeginResponse(msgspec.Struct, frozen=True):
     left_out: list[str] = []  # nodes that cannot take blocks, each with the reason
     proven: list[BlockCopies] = []  # the claimed copies that the nodes confirm
     next_step: str = ""  # what to do about `left_out`, unless that is to free space
+    entry: str = ""  # the name of the node that responds; "" before 0.8.0
 
 
 class WriteBlock(msgspec.Struct, frozen=True):

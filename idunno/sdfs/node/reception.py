@@ -13,7 +13,7 @@ from idunno.sdfs.core.api import Waiting, WriteBlock, WriteBlockResponse
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.node.chain import Copy, LocalCopy, RemoteCopies
 from idunno.sdfs.store.blocks import BlockStore
-from idunno.wire.calls import Call, Item, Peers
+from idunno.wire.calls import BODY_BYTES_ASSUMED, Call, Item, Peers
 
 
 class Reception:
@@ -53,9 +53,17 @@ class Reception:
         stored = [node for response in responses for node in response.stored]
         return WriteBlockResponse(stored, [failure for response in responses for failure in response.failed])
 
+    def _check_pace(self, item: Item, began_s: float) -> None:
+        """A client on a slow link sends full items. One that trickles beside its other streams must
+        not have their time in the queue. Raises TimeoutError, like the limit for its block."""
+        is_overdue = asyncio.get_running_loop().time() - began_s > self._config.block_s
+        if is_overdue and len(item.body) < BODY_BYTES_ASSUMED and self._call.peer.node in (None, self._me):
+            raise TimeoutError
+
     async def _receive(self, copies: list[Copy]) -> None:
         """Give each item of the stream to all copies. Returns early when none needs more."""
         received, size, block = 0, self._call.request.size, self._call.request.block[:16]
+        began_s = asyncio.get_running_loop().time()
         while any(copy.wants for copy in copies):
             item = await self._next_item()
             if item is None:
@@ -65,6 +73,8 @@ class Reception:
             received += len(item.body)
             if received > size:
                 raise InvalidArgument(f"block {block} was announced with {size} bytes, but more arrived")
+            if received < size:
+                self._check_pace(item, began_s)
             if item.body:
                 # The chain comes first: its bytes are in progress while this waits for the disk
                 # here.
