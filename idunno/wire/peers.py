@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 from ssl import SSLContext
@@ -110,6 +111,12 @@ class PeerPool:
         kept, line = self._failed.pop(node, None), self._lines.get((node, Lane.CONSENSUS))
         if kept is not None and line is not None:
             line.replace(kept)
+
+    def bulk_moved_s(self, node: NodeId) -> float:
+        """The loop time when bulk data last moved on the connection to this node."""
+        line = self._lines.get((node, Lane.BULK))
+        traffic = line.connection.traffic if line is not None and line.connection is not None else None
+        return -math.inf if traffic is None else traffic.moved_s
 
     def has_failed(self, node: NodeId) -> bool:
         return node in self._failed

@@ -10,7 +10,7 @@ from typing import Final
 
 from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
-from idunno.base.tasks import is_set_within, until_beat_s
+from idunno.base.tasks import abandon, is_set_within, until_beat_s
 from idunno.features.connectivity.api import PROBE_BYTES, PROBE_LINK, Probe
 from idunno.features.connectivity.core import WITNESSES
 from idunno.membership.core.messages import MemberView
@@ -23,8 +23,9 @@ QUICK_S: Final = 2.0
 """A probe that takes longer is repeated with more time."""
 PATIENT_S: Final = 8.0
 """The kernel's MTU probing begins after 3 to 7 s."""
-CONNECTIONS: Final = 2
-"""For a patient probe. On a busy link, a single one may lose the same packet several times."""
+ATTEMPTS: Final = 6
+"""Within that time, before a link counts as broken. Beside a transfer that fills a slow link, a
+new connection may lose packets for seconds."""
 PEERS_MAX: Final = 8
 """The most doubtful peers, and the most broken links, that a node keeps."""
 
@@ -68,35 +69,43 @@ class Prober:
         return sorted(others, key=lambda one: (one.node < self._me, one.node))
 
     async def _check(self, ring: list[MemberView], chosen: set[NodeId]) -> None:
-        unknown = [one.node for one in ring if one.node in chosen and one.node not in self.broken]
-        late = await self._late_ones(unknown, QUICK_S, connections=1)
-        witnesses = [one.node for one in ring if one.node not in (*late, *self.broken)][:WITNESSES] if late else []
         known = [one.node for one in ring if one.node in self.broken]
-        if failing := await self._late_ones([*known, *late, *witnesses], PATIENT_S, CONNECTIONS):
-            # A member that was suspected meanwhile may have been frozen, or cut off altogether.
-            heard = {node for node, _, _ in _active(ring) & _active(self._ring())}
-            failing = [node for node in failing if node in known or node in heard]
-        self._set_broken(failing[:PEERS_MAX])
+        others = [one.node for one in ring if one.node not in self.broken]
+        late = await self._failing([node for node in others if node in chosen], QUICK_S, attempts=1)
+        witnesses = [node for node in others if node not in late][:WITNESSES] if late else []
+        recently_s = asyncio.get_running_loop().time() + self._slowdown * PATIENT_S / 2
+        still_broken, failing = await asyncio.gather(
+            self._failing(known, PATIENT_S, attempts=1), self._failing([*late, *witnesses], PATIENT_S, ATTEMPTS)
+        )
+        # A member that was suspected meanwhile may have been frozen, or cut off altogether.
+        heard = {node for node, _, _ in _active(ring) & _active(self._ring())} if failing else set()
+        new = [node for node in failing if node in heard and self._peers.bulk_moved_s(node) < recently_s]
+        self._set_broken([*still_broken, *new][:PEERS_MAX])
 
-    async def _late_ones(self, nodes: list[NodeId], limit_s: float, connections: int) -> list[NodeId]:
-        """The nodes to which all of so many probes time out."""
+    async def _failing(self, nodes: list[NodeId], limit_s: float, attempts: int) -> list[NodeId]:
+        passed = await asyncio.gather(*(self._passes(node, self._slowdown * limit_s, attempts) for node in nodes))
+        return [node for node, has_passed in zip(nodes, passed, strict=True) if not has_passed]
 
-        async def is_late(node: NodeId) -> bool:
-            return all(await asyncio.gather(*(self._times_out(node, limit_s) for _ in range(connections))))
-
-        return list(itertools.compress(nodes, await asyncio.gather(*map(is_late, nodes))))
-
-    async def _times_out(self, node: NodeId, limit_s: float) -> bool:
-        limit_s *= self._slowdown
-        longer_s = 2 * limit_s  # so that only the outer timeout expires
+    async def _passes(self, node: NodeId, limit_s: float, attempts: int) -> bool:
+        """Whether a probe ends in time. While none has, more are begun beside it."""
+        probes: list[asyncio.Task[None]] = []
         try:
-            async with asyncio.timeout(limit_s), self._peers.separate(node, longer_s) as caller:
-                await caller.call(PROBE_LINK, Probe(PROBE_BYTES), timeout_s=longer_s, body=bytes(PROBE_BYTES))
-        except TimeoutError:
-            return True
+            for _ in range(attempts):
+                probes.append(asyncio.create_task(self._probe(node, 2 * limit_s), name=f"probe of {node}"))
+                done, _ = await asyncio.wait(probes, timeout=limit_s / attempts, return_when=asyncio.FIRST_COMPLETED)
+                if done:
+                    done.pop().result()
+                    return True
+            return False
+        finally:
+            await abandon(*probes)
+
+    async def _probe(self, node: NodeId, timeout_s: float) -> None:
+        try:
+            async with self._peers.separate(node, timeout_s) as caller:
+                await caller.call(PROBE_LINK, Probe(PROBE_BYTES), timeout_s=timeout_s, body=bytes(PROBE_BYTES))
         except IdunnoError as error:  # a refusal has come through, as from a node before 0.8.0
             log.debug("probe refused", extra={"node_id": node, "error": str(error)})
-        return False
 
     def _set_broken(self, broken: list[NodeId]) -> None:
         changed, self.broken = set(broken) ^ set(self.broken), broken
