@@ -28,8 +28,8 @@ pytestmark = pytest.mark.smoke  # the first test parses every source file
 TOP = Path(__file__).parents[2] / "idunno"
 
 ORDER = [
-    *("base", "models", "formats", "jobs", "wire", "membership", "consensus", "coordinator", "sdfs", "grep", "ipc"),
-    *("sandbox", "inputs", "runner", "runtimes", "scheduler", "worker", "planner", "client", "local", "gateway"),
+    *("base", "models", "formats", "jobs", "wire", "network", "membership", "consensus", "coordinator", "sdfs", "grep"),
+    *("ipc", "sandbox", "inputs", "runner", "runtimes", "scheduler", "worker", "planner", "client", "local", "gateway"),
     *("node", "fs", "cli"),
 ]
 """A package imports only those before it."""
@@ -64,7 +64,7 @@ FILES_MAX = 20
 
 PURE_FOLDERS = {"core", "state_machine"}
 """Their code takes time, randomness and messages as inputs, and does no I/O."""
-PURE_FILES = ["wire/frames.py", "wire/sealed_datagrams.py", "wire/tokens.py"]
+PURE_FILES = ["network/trials.py", "wire/frames.py", "wire/sealed_datagrams.py", "wire/tokens.py"]
 CORES = [
     *PURE_FILES,
     *(
