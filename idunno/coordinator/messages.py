@@ -6,6 +6,7 @@ from typing import Any, Final
 import msgspec
 
 from idunno.coordinator.api import MemberAddress
+from idunno.network.trials import Trial
 from idunno.wire.calls import Empty, Method, Role
 
 # -- node to leader --------------------------------------------------------------------------------
@@ -59,6 +60,7 @@ class CheckAddress(msgspec.Struct, frozen=True):
     token: str
     address: str
     nonce: bytes
+    tries_packets: bool = False  # whether to test full-size packets too
 
 
 class CheckAddressResponse(msgspec.Struct, frozen=True):
@@ -66,6 +68,7 @@ class CheckAddressResponse(msgspec.Struct, frozen=True):
 
     tcp: str
     udp: str
+    trial: Trial | None = None  # of the way to the newcomer; None up to 0.7.0
 
 
 CHECK_ADDRESS: Final = Method("join.check-address", CheckAddress, CheckAddressResponse, Role.ANYONE)

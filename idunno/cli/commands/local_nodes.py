@@ -348,6 +348,9 @@ def join(
     Without ADDRESS, it joins the cluster that --cluster or $IDUNNO_CLUSTER names, or else the one
     whose nodes run on this machine. ADDRESS may also be the directory of one of them. None of these
     needs a token.
+
+    It first tests the link in both directions. It fails if TCP, UDP or full-size packets do not
+    pass, and warns of a long round trip.
     """
     from idunno.cli.commands.local_join import end_token, find_local_node, join_at_open_port
     from idunno.node.admin import init_and_join, local_ports

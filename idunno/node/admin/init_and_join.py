@@ -6,9 +6,12 @@
 # Rule 2: the identity is written last, so that a half-made directory can be made again. An
 #         interrupted join resumes with its original key and node id, because the cluster may know
 #         them already, and then their name is taken.
+# Rule 3: the link is tested before the cluster learns of the node. The connections have small
+#         packets, so that one that loses large ones ends the join with that cause.
 from __future__ import annotations
 
 import asyncio
+import logging
 import secrets
 import socket
 import time
@@ -22,6 +25,7 @@ import msgspec
 
 from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, Unauthenticated
 from idunno.base.ids import NodeId, check_label
+from idunno.base.tasks import abandon
 from idunno.base.version import VERSION
 from idunno.consensus.storage.log import Log
 from idunno.coordinator.api import ENROLL, HELLO, Enroll, EnrollResponse, Hello
@@ -29,6 +33,8 @@ from idunno.coordinator.leader.voter_policy import voters_of
 from idunno.coordinator.state_machine.schema.commands import FORMAT, Entry, Genesis, encode_entry
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, NodeRecord, TokenRecord
 from idunno.coordinator.views import member_address
+from idunno.network.narrow import connect_narrow
+from idunno.network.packets import measure_link
 from idunno.node.directory.config import NodeConfig, load_config, parse_address
 from idunno.node.directory.identity import (
     IDENTITY_FILE,
@@ -44,12 +50,13 @@ from idunno.node.directory.identity import (
 )
 from idunno.node.members.self_fencing import has_left
 from idunno.node.run import run_async
-from idunno.node.services.address_check import NONCE_BYTES, check_reachable
+from idunno.node.services.address_check import NONCE_BYTES, check_reachable, judge_link
 from idunno.node.system.disk import RealDisk, ThreadOffload, replace_file
 from idunno.wire.calls import Role
 from idunno.wire.certificates import client_context, fingerprint, make_ca, make_key_and_csr, sign
-from idunno.wire.rpc import connect_tcp
 from idunno.wire.tokens import make_token, parse_token
+
+log = logging.getLogger("idunno.client")
 
 FIRST_TOKEN_S: Final = 7 * 86_400
 """How long the token that `init` prints is valid: long enough to carry it to the other machines,
@@ -247,7 +254,7 @@ async def _enroll(
     host, port = parse_address(address)
     # The first response is not trusted. It only brings the CA, which must have the fingerprint that
     # the token carries.
-    async with await connect_tcp(host, port, client_context(None, None, None), timeout_s=10.0) as first:
+    async with await connect_narrow(host, port, client_context(None, None, None), timeout_s=10.0) as first:
         hello = await first.call(HELLO, Hello(), timeout_s=10.0)
     if fingerprint(hello.ca_pem) != parsed.ca_fingerprint:
         raise Unauthenticated(f"{address} does not belong to the cluster that this token is for: check the address")
@@ -256,9 +263,15 @@ async def _enroll(
             f"{directory} already belongs to this cluster, {before[:8]}: start it with "
             f"`idunno node run --dir {directory}`"
         )
-    async with await connect_tcp(host, port, client_context(None, None, hello.ca_pem), timeout_s=10.0) as second:
+    async with await connect_narrow(host, port, client_context(None, None, hello.ca_pem), timeout_s=10.0) as second:
         nonce = secrets.token_bytes(NONCE_BYTES)
-        await check_reachable(second, token=token, listen=config.listen, address=config.address, nonce=nonce)
+        there = asyncio.ensure_future(measure_link(host, port))
+        try:
+            back = await check_reachable(second, token=token, listen=config.listen, address=config.address, nonce=nonce)
+            for warning in judge_link(address, await there, back):
+                log.warning("warning: %s", warning)
+        finally:
+            await abandon(there)
         with _begun(directory, parsed.ca_fingerprint) as newcomer:
             request = Enroll(
                 token=token,

@@ -4,9 +4,10 @@
 # Rule 1: during the check the new node listens on that port, over TCP and UDP. It echoes one
 #         nonce and nothing else.
 # Rule 2: a node connects to an address only for a caller with a valid token for a node, and sends
-#         only the nonce there.
+#         only the nonce there. Test packets follow only if the nonce has come back.
 # Rule 3: the error names the direction and the protocol that fail, because those are what the user
 #         can fix.
+# Rule 4: each side tests the full-size packets that it sends.
 from __future__ import annotations
 
 import asyncio
@@ -20,6 +21,8 @@ from idunno.base.errors import InvalidArgument, Unauthenticated, Unavailable
 from idunno.base.os_errors import reason
 from idunno.coordinator.messages import CHECK_ADDRESS, CheckAddress, CheckAddressResponse
 from idunno.coordinator.state_machine.schema.records import TokenRecord
+from idunno.network.packets import TRIAL_S, measure_link
+from idunno.network.trials import PROBING_IS_SLOW, WHEN_FAR, Trial, remedies, too_far
 from idunno.node.directory.config import parse_address
 from idunno.node.system.bind_host import bind_host
 from idunno.wire.calls import Call, Caller, Registrar, Role
@@ -122,14 +125,16 @@ async def echoing(host: str, port: int, nonce: bytes) -> AsyncIterator[None]:
         await server.wait_closed()
 
 
-async def check_reachable(cluster: Caller, *, token: str, listen: str, address: str, nonce: bytes) -> None:
-    """Let the cluster connect to `address`, while this machine listens on `listen`.
+async def check_reachable(cluster: Caller, *, token: str, listen: str, address: str, nonce: bytes) -> Trial | None:
+    """Let the cluster connect to `address`, while this machine listens on `listen`. Returns its
+    trial of that way, if it has made one.
 
     Raises Unavailable, which says what fails.
     """
     host, port = parse_address(listen)
     async with echoing(await asyncio.to_thread(bind_host, host), port, nonce):
-        found = await cluster.call(CHECK_ADDRESS, CheckAddress(token, address, nonce), timeout_s=4 * TRY_S)
+        request = CheckAddress(token, address, nonce, tries_packets=True)
+        found = await cluster.call(CHECK_ADDRESS, request, timeout_s=2 * TRY_S + TRIAL_S)
     if found.tcp and found.udp:
         raise Unreachable(
             f"the cluster cannot reach this machine at {address}, neither over TCP ({found.tcp}) nor over UDP ({found.udp}): "
@@ -141,6 +146,22 @@ async def check_reachable(cluster: Caller, *, token: str, listen: str, address: 
                 f"the cluster reaches this machine at {address} over {works}, but not over {failed} ({why}): "
                 f"open the port for {failed} in the firewall, or map it for both"
             )
+    return found.trial
+
+
+def judge_link(member: str, there: Trial | None, back: Trial | None) -> list[str]:
+    """Warnings about the link to `member`. Raises Unavailable if transfers would hang."""
+    ways = {way: trial for way, trial in (("to", there), ("from", back)) if trial is not None}
+    warnings = []
+    if lossy := {way: trial for way, trial in ways.items() if trial.loses_large}:
+        mtu, interface = min(trial.mtu for trial in lossy.values()), there.interface if there else ""
+        text = f"the MTU is {mtu}: larger packets {' and '.join(lossy)} {member} are lost"
+        if any(trial.hangs_at(trial.mtu) for trial in lossy.values()):
+            raise Unavailable(f"{text}, so transfers would hang: {remedies(mtu, interface)}; then join again")
+        warnings.append(f"{text}; {PROBING_IS_SLOW}: {remedies(mtu, interface, has_probing=True)}")
+    if ways and (shortest := min(ways.values(), key=lambda trial: trial.round_trip_ms)).is_far:
+        warnings.append(f"a round trip to {member} {too_far(shortest.round_trip_ms)}: {WHEN_FAR}")
+    return warnings
 
 
 class AddressCheck:
@@ -162,7 +183,9 @@ class AddressCheck:
         tcp, udp = await asyncio.gather(
             _why_not(_try_tcp(host, port, request.nonce)), _why_not(_try_udp(host, port, request.nonce))
         )
-        return CheckAddressResponse(tcp, udp)
+        if tcp or udp or not request.tries_packets:
+            return CheckAddressResponse(tcp, udp)
+        return CheckAddressResponse(tcp, udp, await measure_link(host, port))
 
 
 async def _why_not(attempt: Awaitable[bool]) -> str:

@@ -63,7 +63,8 @@ def member(monkeypatch: pytest.MonkeyPatch) -> Member:
     async def reachable(*_: Any, **__: Any) -> None:
         return
 
-    monkeypatch.setattr(init_and_join, "connect_tcp", connect)
+    monkeypatch.setattr(init_and_join, "connect_narrow", connect)
+    monkeypatch.setattr(init_and_join, "measure_link", reachable)
     monkeypatch.setattr(init_and_join, "check_reachable", reachable)
     return found
 

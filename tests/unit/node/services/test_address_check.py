@@ -10,8 +10,9 @@ import pytest
 
 from idunno.base.errors import Unauthenticated, Unavailable
 from idunno.coordinator.state_machine.schema.records import TokenRecord
+from idunno.network.trials import Trial
 from idunno.node.services import address_check
-from idunno.node.services.address_check import NONCE_BYTES, AddressCheck, check_reachable, echoing
+from idunno.node.services.address_check import NONCE_BYTES, AddressCheck, check_reachable, echoing, judge_link
 from idunno.wire.calls import Actor, Peer, Role
 from idunno.wire.loopback import LocalCaller
 from idunno.wire.server import Server
@@ -130,3 +131,19 @@ async def test_garbage_gets_no_answer() -> None:
         writer.write(b"x" * NONCE_BYTES)
         assert await reader.read() == b""
         writer.close()
+
+
+def test_a_link_that_loses_large_packets_in_either_direction_is_refused() -> None:
+    good, lossy = Trial(interface="wg0"), Trial(loses_large=True, mtu=1380, interface="eth9")
+    with pytest.raises(Unavailable, match=r"MTU is 1380: larger packets from a:1 .*ip link set wg0 mtu 1380"):
+        judge_link("a:1", good, lossy)
+    with pytest.raises(Unavailable, match="larger packets to a:1"):
+        judge_link("a:1", lossy, None)  # the member is of 0.7.0
+
+
+def test_probing_and_a_long_round_trip_are_only_warnings() -> None:
+    assert judge_link("a:1", Trial(340), None) == judge_link("a:1", None, None) == []
+    slow = Trial(600, loses_large=True, mtu=1380, has_probing=True)
+    probing, far = judge_link("a:1", slow, slow)
+    assert "MTU is 1380" in probing
+    assert "600 ms" in far
