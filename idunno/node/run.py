@@ -6,7 +6,7 @@ from collections.abc import Coroutine
 from pathlib import Path
 from typing import Any, TypeVar
 
-from idunno.base.errors import Conflict
+from idunno.base.errors import Conflict, Unavailable
 from idunno.base.garbage import lasting
 
 T = TypeVar("T")
@@ -34,6 +34,7 @@ def run(
     with lasting():
         from idunno.node.directory.config import load_config, parse_address
         from idunno.node.directory.identity import check_settled, load_identity
+        from idunno.node.directory.lost_address import lost_address
         from idunno.node.members.self_fencing import has_left, left_message
         from idunno.node.process import run_node
         from idunno.node.services.announcements import silent, to_terminal
@@ -47,5 +48,7 @@ def run(
     identity = load_identity(directory)
     if has_left(directory):
         raise Conflict(left_message(config.name, identity.cluster, directory))
+    if lost := lost_address(directory, config):
+        raise Unavailable(f"{lost.text}: {lost.next}")
     say = silent if quiet else to_terminal
     return run_async(run_node(directory, config, identity, seed, verbose=verbose, say=say, attended=attended))

@@ -13,7 +13,7 @@ from idunno.base.errors import Conflict, IdunnoError
 from idunno.base.text import some_of
 from idunno.cli.common import attention, render
 from idunno.cli.common.options import FOR_ONE, NODE, Section, Until, command, settings
-from idunno.cli.common.places import full_path, named_cluster
+from idunno.cli.common.places import full_path, lost_own_address, named_cluster
 from idunno.cli.common.running import agree, can_ask, ending_work, note, result, usage, work
 
 if TYPE_CHECKING:
@@ -132,12 +132,27 @@ def status(check: bool, wait: float | None) -> None:
     response = _await_status((settings().timeout_s or WAIT_S) if wait == math.inf else wait or 0.0)
     if check and wait is None and response.unsettled and not response.attention:
         response = _await_status(SETTLE_S)
+    if not response.healthy:
+        response = _with_own_address(response)
     result(response, lambda: _status_page(response))
     if (check or wait is not None) and (obstacles := _obstacles(response)):
         raise click.ClickException(f"the check has failed: {obstacles}")
     if (check or wait is not None) and response.uncalled:
         by_node = [f"{some_of(models)} on {node}" for node, models in sorted(response.uncalled.items())]
         note(render.printable(f"the check could not call {'; '.join(by_node)}: see `idunno docs problems`"))
+
+
+def _with_own_address(response: StatusResponse) -> StatusResponse:
+    """A node that has lost its address takes the others for failed, so only the cause is listed."""
+    import msgspec
+
+    from idunno.coordinator.api import Attention
+
+    if (lost := lost_own_address()) is None:
+        return response
+    title, why = f"{lost.node} has lost its address", f"{lost.text}: {lost.next}"
+    entry = Attention("now", title, why, "idunno doctor", lost.node, kind="node-address")
+    return msgspec.structs.replace(response, why=lost.text, attention=[entry])
 
 
 def _obstacles(response: StatusResponse) -> str:

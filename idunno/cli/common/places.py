@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from idunno.cli.common.options import LOCAL, F, settings
+
+if TYPE_CHECKING:
+    from idunno.node.directory.lost_address import LostAddress
 
 
 def dir_option(help: str, name: str = "directory", **attributes: Any) -> Callable[[F], F]:
@@ -27,6 +30,17 @@ def home_directory() -> Path:
     from idunno.client.connection.locate import home
 
     return home(os.environ)
+
+
+def lost_own_address(unreached: Collection[str] = ()) -> LostAddress | None:
+    """If WHERE is the directory of a node whose address this machine no longer has: what to say.
+    `unreached`: the names of nodes that others cannot reach."""
+    where = named_cluster()
+    if not where or not os.path.exists(full_path(where) / "node.toml"):
+        return None
+    from idunno.node.directory.lost_address import lost_address_in
+
+    return lost_address_in(full_path(where), unreached)
 
 
 def full_path(given: str | Path) -> Path:

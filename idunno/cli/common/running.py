@@ -49,6 +49,7 @@ NEXT_STEPS: Final = {
 in_shell = False  # the interactive shell sets this: its commands all run in one process
 
 T = TypeVar("T")
+Opener = Callable[[str | None, float | None], Awaitable["Cluster"]]
 
 
 async def connect(where: str | None, timeout_s: float | None) -> Cluster:
@@ -58,17 +59,18 @@ async def connect(where: str | None, timeout_s: float | None) -> Cluster:
     return await connect_async(where, timeout_s=timeout_s)
 
 
-def work(body: Callable[[Cluster], Awaitable[T]], where: str | None = None) -> T:
-    """Run a command's body on a connection to `where`, or the cluster that its options name."""
+def work(body: Callable[[Cluster], Awaitable[T]], where: str | None = None, *, opener: Opener | None = None) -> T:
+    """Run a command's body on a connection to `where`, or the cluster that its options name.
+    `opener` replaces `connect`."""
     import asyncio
 
     try:
-        return asyncio.run(_work(body, where))
+        return asyncio.run(_work(body, where, opener or connect))
     except asyncio.CancelledError:  # SIGTERM cancelled it
         raise KeyboardInterrupt from None
 
 
-async def _work(body: Callable[[Cluster], Awaitable[T]], where: str | None) -> T:
+async def _work(body: Callable[[Cluster], Awaitable[T]], where: str | None, opener: Opener) -> T:
     import asyncio
 
     chosen = settings()
@@ -77,7 +79,7 @@ async def _work(body: Callable[[Cluster], Awaitable[T]], where: str | None) -> T
         assert task is not None
         # SIGTERM ends like Ctrl-C, so that temporary files go away.
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
-    async with await connect(where or chosen.cluster, chosen.timeout_s) as cluster:
+    async with await opener(where or chosen.cluster, chosen.timeout_s) as cluster:
         try:
             return await body(cluster)
         except IdunnoError as error:

@@ -47,12 +47,13 @@ from idunno.client.connection.locate import (
 )
 from idunno.client.connection.session import Dial, Link
 from idunno.coordinator.api import ENROLL, HELLO, MEMBERS, Enroll, EnrollResponse, Hello, Members
+from idunno.network.narrow import connect_narrow
 from idunno.wire.attempts import Attempts
 from idunno.wire.rpc import connect_tcp, connect_unix
 
 
-def dialer(place: Place) -> Dial:
-    """Return the function that connects to the endpoints of `place`."""
+def dialer(place: Place, *, narrow: bool = False) -> Dial:
+    """The function that connects to the endpoints of `place`. `narrow`: with small packets."""
     context: ssl.SSLContext | None = None
 
     async def dial(endpoint: Endpoint, timeout_s: float) -> Link:
@@ -74,7 +75,9 @@ def dialer(place: Place) -> Dial:
                 ) from None
             context = client_context(str(login / "client.pem"), str(login / "client.key"), ca_pem)
         try:
-            return await connect_tcp(endpoint.host, endpoint.port, context, timeout_s=timeout_s)
+            return await (connect_narrow if narrow else connect_tcp)(
+                endpoint.host, endpoint.port, context, timeout_s=timeout_s
+            )
         except Unauthenticated as error:
             if place.ci_login is not None:
                 raise Unauthenticated(

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -13,7 +14,7 @@ import click
 from idunno.base.errors import IdunnoError, Incompatible, PermissionDenied
 from idunno.cli.common import attention, render
 from idunno.cli.common.options import Section, command
-from idunno.cli.common.places import full_path, home_directory, named_cluster
+from idunno.cli.common.places import full_path, home_directory, lost_own_address, named_cluster
 from idunno.cli.common.running import result, work
 
 if TYPE_CHECKING:
@@ -23,15 +24,21 @@ if TYPE_CHECKING:
 
 LEVELS: Final = ("ok", "warning", "problem")
 """In the order of printing, so that the worst stays on the screen."""
+OWN_LINKS_MAX: Final = 5
+"""The number of nodes to which a user's machine tests its link."""
 
 
 @command("doctor", section=Section.CLUSTER, brief="check the machines", example="idunno doctor")
 def doctor() -> None:
-    """Check ports, links, clocks, disks, file limits, versions, certificates, locations, GPUs,
-    containers, zones, the sandbox and the tree kernel, and suggest a fix for each problem. Nodes on
-    this machine are checked even if they are stopped."""
+    """Check addresses, ports, links with their MTU and round trip, clocks, disks, file limits,
+    versions, certificates, locations, GPUs, containers, zones, the sandbox and the tree kernel, and
+    suggest a fix for each problem. Nodes on this machine are checked even if they are stopped."""
     from idunno.features.doctor.api import Finding
+    from idunno.features.doctor.core.packets import loses_packets
 
+    if lost := lost_own_address():  # other checks would blame firewalls and the healthy nodes
+        _report([Finding("address", "problem", lost.text, lost.next, lost.node)], [])
+        return
     directory = _directory()
     decisions: list[Attention] = []
     findings: list[Finding] = []
@@ -39,10 +46,12 @@ def doctor() -> None:
     async def body(cluster: Cluster) -> None:
         decisions.extend((await cluster.status()).attention)
         findings.extend(await cluster.check())
+        if not loses_packets(findings):
+            findings.extend(await _check_own_links(cluster))
 
     cluster_answers = True
     try:
-        work(body)
+        work(body, opener=_connect_narrow)
     except PermissionDenied:
         findings.append(Finding("nodes", "warning", "the machines were not checked", "ask an admin to run this"))
     except Incompatible as error:
@@ -67,6 +76,38 @@ def doctor() -> None:
             ),
             *here,
         ]
+    unreached = {one.node for one in findings if one.check == "links" and one.level == "problem"}
+    if unreached and (lost := lost_own_address(unreached)):
+        findings.insert(0, Finding("address", "problem", lost.text, lost.next, lost.node))
+    _report(findings, decisions)
+
+
+async def _connect_narrow(where: str | None, timeout_s: float | None) -> Cluster:
+    """With small packets, because the link to the node may be the one that loses large ones."""
+    from idunno.client.api import open_cluster
+    from idunno.client.connection.dial import dialer
+    from idunno.client.connection.locate import locate
+
+    place = locate(where, os.environ)
+    return await open_cluster(place, dialer(place, narrow=True), timeout_s=timeout_s)
+
+
+async def _check_own_links(cluster: Cluster) -> list[Finding]:
+    """The ways from a user's machine to the nodes."""
+    import asyncio
+
+    from idunno.client.connection.locate import TcpEndpoint
+    from idunno.features.doctor.core.packets import of_own_links
+    from idunno.network.packets import measure_link
+
+    if sys.platform != "linux":
+        return []
+    nodes = [one for one in cluster.session.place.endpoints if isinstance(one, TcpEndpoint)][:OWN_LINKS_MAX]
+    trials = await asyncio.gather(*(measure_link(one.host, one.port) for one in nodes))
+    return of_own_links({one.label: trial for one, trial in zip(nodes, trials, strict=True) if trial is not None})
+
+
+def _report(findings: list[Finding], decisions: list[Attention]) -> None:
     findings.sort(key=lambda one: LEVELS.index(one.level))
     healthy = not decisions and all(one.level != "problem" for one in findings)
     result({"healthy": healthy, "findings": findings, "attention": decisions}, lambda: _show(findings, decisions))

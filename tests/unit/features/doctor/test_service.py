@@ -6,6 +6,7 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.doctor import service as checkup
 from idunno.features.doctor.api import CHECK
 from idunno.membership.core.messages import MemberView
+from idunno.network.trials import Trial
 from tests.support.fake_cluster import node_context
 from tests.unit.features.doctor.support import WELL, faults
 
@@ -34,6 +35,13 @@ async def test_a_datagram_that_is_lost_in_one_direction_and_a_dead_node(monkeypa
             nodes["b"].on_datagram(datagram)
         nodes["a"].on_datagram(b"?" * checkup.NONCE_BYTES + b"b")
 
+    async def connect(node, timeout_s):
+        raise Unavailable("no new connection")
+
+    async def try_link(host, port):
+        return None if host == "dead" else Trial(1.0)
+
+    monkeypatch.setattr(checkup, "try_link", try_link)
     monkeypatch.setattr(checkup, "why_no_tcp", why_no_tcp)
     monkeypatch.setattr(checkup, "_send_datagrams", send_datagrams)
     for name in "ab":
@@ -49,6 +57,7 @@ async def test_a_datagram_that_is_lost_in_one_direction_and_a_dead_node(monkeypa
                 wall_ms=lambda: 0,
                 random_bytes=bytes,
             ),
+            connect=connect,
             examine=examine,
         )
     answer = await handlers["a", CHECK.name](None)
