@@ -47,10 +47,9 @@ def remedies(mtu: int, interface: str, node: str = "", *, has_probing: bool = Fa
     new connections, since TCP announces it. Probing cures only what its machine sends."""
     where = f"{node} and restart its node" if node else "this machine"
     lower = f"run `ip link set {interface or 'DEV'} mtu {mtu}` on {where}"
-    if mtu < PROBING_MTU_MIN:
+    if has_probing or mtu < PROBING_MTU_MIN:
         return lower
-    mode = 2 if has_probing else 1  # 2 begins with small packets
-    return f"{lower}, or run `sysctl -w net.ipv4.tcp_mtu_probing={mode}` on {'' if node else 'it and '}all nodes"
+    return f"{lower}, or run `sysctl -w net.ipv4.tcp_mtu_probing=1` on {'' if node else 'it and '}all nodes"
 
 
 def too_far(round_trip_ms: float) -> str:
