@@ -1,0 +1,114 @@
+# What `doctor` and `join` say about bad links.
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.cluster.harness import until
+from tests.links.network import FAST, INTERFACE, LOSES_LARGE_PACKETS, Machine, Network, narrow
+from tests.links.router import Link
+
+PROBING = "net.ipv4.tcp_mtu_probing"
+FAR = Link(delay_s=0.3)
+ABOUT_THE_NETWORK = ("address", "cluster", "nodes", "links", "packets", "round trips", "gateway links")
+
+
+def findings(machine: Machine, *levels: str) -> list[dict[str, Any]]:
+    found = machine.json("doctor")["findings"]
+    return [one for one in found if one["check"] in ABOUT_THE_NETWORK and one["level"] in levels]
+
+
+def assert_names_mtu(machine: Machine, node: str, mtu: int) -> None:
+    (problem,) = findings(machine, "problem")
+    assert (problem["check"], problem["node"]) == ("packets", node)
+    assert f"MTU is {mtu}" in problem["text"]
+    assert f"`ip link set {INTERFACE} mtu {mtu}`" in problem["next"]
+
+
+@pytest.mark.parametrize("bad", ["a", "c"], ids=["leader", "follower"])
+def test_doctor_names_the_mtu_wherever_it_runs_and_accepts_both_remedies(network: Network, bad: str) -> None:
+    a, b, c, client = network.machines
+    network.form_cluster(a, b, c)
+    network.log_in(client, network[bad], "admin")
+    assert findings(client, "warning", "problem") == []
+
+    network[bad].set_link(LOSES_LARGE_PACKETS)
+    for machine in (b, network[bad], client):
+        assert_names_mtu(machine, bad, 1420)
+
+    for machine in (a, b, c):
+        machine.sysctl(PROBING, 1)
+    assert findings(b, "problem") == []
+
+    for machine in (a, b, c):
+        machine.sysctl(PROBING, 0)
+    network[bad].ip(f"link set {INTERFACE} mtu 1420")
+    assert findings(b, "warning", "problem") == []
+
+
+def test_doctor_finds_a_loss_in_one_direction_and_on_the_users_link(network: Network) -> None:
+    a, b, c, client = network.machines
+    network.form_cluster(a, b, c)
+    network.log_in(client, a, "admin")
+    for direction in (c.incoming, c.outgoing):
+        direction.link = Link(largest_bytes=1000)  # too small for a handshake
+        assert_names_mtu(a, "c", 1000)
+        direction.link = FAST
+
+    client.set_link(Link(largest_bytes=1280))
+    assert_names_mtu(client, "", 1280)
+
+
+def test_a_slow_lossy_or_long_link_is_no_fault_of_the_mtu(network: Network) -> None:
+    a, b, c, _ = network.machines
+    network.form_cluster(a, b, c)
+    c.set_link(Link(loss=0.02))
+    assert [one["level"] for one in findings(b, "ok") if one["check"] == "packets"] == ["ok"]
+
+    c.set_link(FAR)
+    (warning,) = findings(b, "warning", "problem")
+    assert (warning["check"], warning["level"], warning["node"]) == ("round trips", "warning", "c")
+
+    c.set_link(narrow(2))
+    put = a.start("put", network.random_file("file", 20_000_000), "file")
+    assert [one["level"] for one in findings(b, "ok") if one["check"] == "packets"] == ["ok"]
+    assert put.poll() is None
+
+
+def test_join_ends_with_the_mtu_and_leaves_nothing_behind(network: Network) -> None:
+    a, b, c, far = network.machines
+    network.form_cluster(a)
+    for direction, mtu in ((b.incoming, 1420), (b.outgoing, 1000)):
+        direction.link = Link(largest_bytes=mtu)
+        refused = network.join(b, a, check=False)
+        assert refused.returncode == 1
+        assert f"`ip link set {INTERFACE} mtu {mtu}`" in refused.stderr
+        assert not b.directory.exists()
+    assert [member["name"] for member in a.json("members")] == ["a"]
+
+    b.ip(f"link set {INTERFACE} mtu 1000")
+    network.add_node(b, a)
+
+    c.set_link(LOSES_LARGE_PACKETS)
+    for machine in (a, c):
+        machine.sysctl(PROBING, 1)
+    network.join(c, a)
+
+    far.set_link(FAR)
+    assert "a round trip" in network.join(far, a).stderr
+
+
+def test_a_node_whose_address_is_gone_says_so_first(network: Network) -> None:
+    a, b, c, _ = network.machines
+    network.form_cluster(a, b, c)
+    c.ip(f"address del {c.address}/24 dev {INTERFACE}")
+    c.ip(f"address add 10.77.0.99/24 dev {INTERFACE}")
+    cause = f"this machine does not have {c.address}, the address of node c; it has 10.77.0.99 ({INTERFACE})"
+
+    assert [one["text"] for one in c.json("doctor")["findings"]] == [cause]
+    status = until(lambda: (found := c.json("status"))["attention"] and found, "an unhealthy status")
+    assert (status["why"], [entry["kind"] for entry in status["attention"]]) == (cause, ["node-address"])
+
+    c.kill_node()
+    assert c.run("node", "run", "--dir", c.directory, check=False).stderr.startswith(f"error: {cause}")
