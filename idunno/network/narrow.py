@@ -14,7 +14,7 @@ from contextlib import ExitStack
 from typing import Final
 
 from idunno.wire.connection import CLOSE_S, Wire
-from idunno.wire.rpc import Connection, _connected
+from idunno.wire.rpc import Connection, admitted
 from idunno.wire.server import peer_fingerprint
 
 SMALL_PACKET_BYTES: Final = 576
@@ -66,4 +66,4 @@ async def connect_narrow(host: str, port: int, ssl_context: ssl.SSLContext | Non
             )
 
     connection = Connection(f"{host}:{port}", admit=admit)
-    return await _connected(connection, create, timeout_s)
+    return await admitted(connection, create, timeout_s)

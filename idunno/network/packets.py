@@ -14,7 +14,6 @@ import socket
 import struct
 from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, suppress
-from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
@@ -23,6 +22,7 @@ from idunno.base.tasks import abandon
 from idunno.network.addresses import interface_of
 from idunno.network.narrow import SMALL_PACKET_BYTES, header_bytes, open_socket
 from idunno.network.trials import Trial, sizes_between
+from idunno.wire.connection import mtu_probing_s
 
 log = logging.getLogger("idunno.network")
 
@@ -40,7 +40,6 @@ TRIAL_S: Final = 20.0
 OPTION_BYTES_MAX: Final = 40
 NOT_TLS: Final = bytes(16)
 TCP_INFO_RTT_US: Final = struct.Struct("68xI")
-MTU_PROBING: Final = Path("/proc/sys/net/ipv4/tcp_mtu_probing")
 
 
 async def try_link(host: str, port: int) -> Trial | None:
@@ -61,7 +60,7 @@ async def try_link(host: str, port: int) -> Trial | None:
     except (OSError, UnicodeError) as error:
         log.debug("link not tested", extra={"host": host, "error": repr(error)})
         return None
-    return replace(trial, loses_large=is_lost, has_probing=is_lost and _has_probing())
+    return replace(trial, loses_large=is_lost, has_probing=is_lost and mtu_probing_s() > 0)
 
 
 async def find_mtu(host: str, port: int) -> int:
@@ -142,7 +141,3 @@ def _round_trip_ms(connection: socket.socket) -> float:
     """The kernel's figure, which leaves out how busy the two processes are."""
     info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, TCP_INFO_RTT_US.size)
     return int(TCP_INFO_RTT_US.unpack(info)[0]) / 1000
-
-
-def _has_probing() -> bool:
-    return MTU_PROBING.exists() and MTU_PROBING.read_text().strip() != "0"

@@ -11,7 +11,7 @@ ROUND_TRIP_MAX_MS: Final = 400
 PROBING_MTU_MIN: Final = 1076
 """The packet size that Linux falls back to first. It needs so long to go lower that a handshake
 times out."""
-PROBING_IS_SLOW: Final = "MTU probing works around that, but delays each new connection by up to 10 s"
+PROBING_IS_SLOW: Final = "MTU probing works around that, but delays each new connection by about 10 s"
 """The handshake has a large packet in each direction, and probing acts after 3 to 7 s."""
 WHEN_FAR: Final = "use a faster link, or keep all nodes in one region; see `idunno docs nodes`"
 SIZES_AT_ONCE: Final = 11

@@ -13,6 +13,7 @@ import asyncio
 import contextlib
 import socket
 import ssl
+from pathlib import Path
 from typing import Final, Protocol, cast
 
 from idunno.base.errors import ConnectionLost, DecodeError, IdunnoError, Unauthenticated
@@ -39,6 +40,10 @@ frame takes three turns of both loops."""
 DEAD_S: Final = 30
 """A machine that sends nothing at all for this long is gone. Membership notices a lost node in
 seconds and drops its connection itself. This limit is for clients, which no detector watches."""
+MTU_PROBING: Final = Path("/proc/sys/net/ipv4/tcp_mtu_probing")
+MTU_PROBING_S: Final = 15.0
+"""A handshake has a large packet in each direction, and the kernel tries smaller ones after 3 to
+7 s."""
 
 
 class Link(Protocol):
@@ -288,6 +293,12 @@ class Wire(asyncio.BufferedProtocol):
         self._closed = True
         self._changed.set()
         self._session.lost(error)
+
+
+def mtu_probing_s() -> float:
+    """The extra time to allow for a handshake. It is 0 unless the kernel's MTU probing is on."""
+    is_on = MTU_PROBING.exists() and MTU_PROBING.read_text().strip() != "0"
+    return MTU_PROBING_S if is_on else 0.0
 
 
 def _prepare_socket(transport: asyncio.BaseTransport) -> None:

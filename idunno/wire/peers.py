@@ -30,6 +30,7 @@ from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
 from idunno.wire.calls import A, Actor, Caller, Empty, Lane, Method, Q, Stream
 from idunno.wire.client_session import ClientStream, Connection
+from idunno.wire.connection import mtu_probing_s
 from idunno.wire.rpc import connect_tcp
 
 log = logging.getLogger("idunno.wire")
@@ -112,6 +113,10 @@ class PeerPool:
         if kept is not None and line is not None:
             line.replace(kept)
 
+    def mtu_probing_s(self) -> float:
+        """The extra time to allow for a new connection. A simulated one has no TLS."""
+        return 0.0 if self._ssl_context() is None else mtu_probing_s()
+
     def bulk_moved_s(self, node: NodeId) -> float:
         """The loop time when bulk data last moved on the connection to this node."""
         line = self._lines.get((node, Lane.BULK))
@@ -192,7 +197,7 @@ class PeerPool:
 
         context = self._ssl_context()
         check = None if context is None else expect
-        timeout_s = timeout_s or self._slowdown * CONNECT_S
+        timeout_s = timeout_s or self._slowdown * CONNECT_S + self.mtu_probing_s()
         return await connect_tcp(endpoint.host, endpoint.port, context, expect=check, timeout_s=timeout_s)
 
     def tell(self, callbacks: list[Callable[[NodeId], None]], node: NodeId) -> None:

@@ -50,7 +50,7 @@ async def connect_tcp(
     if ssl_context is not None:
         times = {"ssl_handshake_timeout": timeout_s, "ssl_shutdown_timeout": CLOSE_S}
     create = partial(asyncio.get_running_loop().create_connection, host=host, port=port, ssl=ssl_context, **times)
-    return await _connected(connection, create, timeout_s)
+    return await admitted(connection, create, timeout_s)
 
 
 async def connect_unix(path: str, timeout_s: float) -> Connection:
@@ -61,19 +61,20 @@ async def connect_unix(path: str, timeout_s: float) -> Connection:
         with short_path(path) as short:
             await asyncio.get_running_loop().create_unix_connection(protocol, short)
 
-    return await _connected(Connection(path), create, timeout_s)
+    return await admitted(Connection(path), create, timeout_s)
 
 
 async def connect_socket(connected: socket.socket, where: str, timeout_s: float) -> Connection:
     """A connection over a socket that `Server.serve_socket` has the other end of. Raises as
     connect_tcp does."""
     create = partial(asyncio.get_running_loop().create_unix_connection, sock=connected)
-    return await _connected(Connection(where), create, timeout_s)
+    return await admitted(Connection(where), create, timeout_s)
 
 
-async def _connected(
+async def admitted(
     connection: Connection, create: Callable[[Callable[[], Wire]], Awaitable[object]], timeout_s: float
 ) -> Connection:
+    """`connection`, once `create` has made its transport and the other side has admitted it."""
     where, wire = connection.label, Wire(connection, FrameDecoder(), hold_reading=False)
     try:
         with ExitStack() as on_failure:

@@ -49,6 +49,7 @@ from idunno.client.connection.session import Dial, Link
 from idunno.coordinator.api import ENROLL, HELLO, MEMBERS, Enroll, EnrollResponse, Hello, Members
 from idunno.network.narrow import connect_narrow
 from idunno.wire.attempts import Attempts
+from idunno.wire.connection import mtu_probing_s
 from idunno.wire.rpc import connect_tcp, connect_unix
 
 
@@ -75,9 +76,9 @@ def dialer(place: Place, *, narrow: bool = False) -> Dial:
                 ) from None
             context = client_context(str(login / "client.pem"), str(login / "client.key"), ca_pem)
         try:
-            return await (connect_narrow if narrow else connect_tcp)(
-                endpoint.host, endpoint.port, context, timeout_s=timeout_s
-            )
+            if narrow:
+                return await connect_narrow(endpoint.host, endpoint.port, context, timeout_s=timeout_s)
+            return await connect_tcp(endpoint.host, endpoint.port, context, timeout_s=timeout_s + mtu_probing_s())
         except Unauthenticated as error:
             if place.ci_login is not None:
                 raise Unauthenticated(

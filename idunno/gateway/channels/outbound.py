@@ -26,6 +26,7 @@ from idunno.gateway.control.messages import Invitation, Predict, Predicted
 from idunno.ipc.inference import BatchRequest, TunnelFrame, encode
 from idunno.ipc.packets import Bytes
 from idunno.ipc.tunnels import LINK_S, Tunnels
+from idunno.wire.connection import mtu_probing_s
 
 log = logging.getLogger("idunno.gateway")
 
@@ -201,7 +202,7 @@ class OutboundPeers:
 
     async def _connect(self, peer: OutboundPeer, invitation: Invitation) -> None:
         try:
-            async with asyncio.timeout(CONNECT_S):
+            async with asyncio.timeout(CONNECT_S + 2 * mtu_probing_s()):  # a link has two connections
                 await peer.connect(invitation)
         except OSError as error:
             fields = {"node": peer.node, "port": invitation.port, "error": reason(error) or "no response"}

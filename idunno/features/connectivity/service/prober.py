@@ -22,7 +22,7 @@ ROUND_S: Final = 10.0
 QUICK_S: Final = 2.0
 """A probe that takes longer is repeated with more time."""
 PATIENT_S: Final = 8.0
-"""The kernel's MTU probing begins after 3 to 7 s."""
+"""It is longer where the kernel's MTU probing is on, which cures a link."""
 ATTEMPTS: Final = 6
 """Within that time, before a link counts as broken. Beside a transfer that fills a slow link, a
 new connection may lose packets for seconds."""
@@ -73,9 +73,10 @@ class Prober:
         others = [one.node for one in ring if one.node not in self.broken]
         late = await self._failing([node for node in others if node in chosen], QUICK_S, attempts=1)
         witnesses = [node for node in others if node not in late][:WITNESSES] if late else []
-        recently_s = asyncio.get_running_loop().time() + self._slowdown * PATIENT_S / 2
+        patient_s = PATIENT_S + self._peers.mtu_probing_s()
+        recently_s = asyncio.get_running_loop().time() + self._slowdown * patient_s / 2
         still_broken, failing = await asyncio.gather(
-            self._failing(known, PATIENT_S, attempts=1), self._failing([*late, *witnesses], PATIENT_S, ATTEMPTS)
+            self._failing(known, patient_s, attempts=1), self._failing([*late, *witnesses], patient_s, ATTEMPTS)
         )
         # A member that was suspected meanwhile may have been frozen, or cut off altogether.
         heard = {node for node, _, _ in _active(ring) & _active(self._ring())} if failing else set()
