@@ -34,8 +34,8 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 os.environ.update(OMP_WAIT_POLICY="passive", OPENBLAS_NUM_THREADS="1")
 skip_at_missing_libraries()
 
-# They build images, disks and environments, so they run only when named.
-collect_ignore = ["containers", "deploy", "machines", "releases"]
+# They build images, disks, networks and environments, so they run only when named.
+collect_ignore = ["containers", "deploy", "links", "machines", "releases"]
 
 CLOCKS = {"real_time": "asyncio", "virtual_time": "virtual"}
 """The loop of each mark."""

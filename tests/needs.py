@@ -31,6 +31,15 @@ needs_time_zones = pytest.mark.skipif(
 )
 
 
+def lack_for_links() -> str:
+    """Why this machine cannot have the real links of tests/links, or nothing."""
+    if sys.platform != "linux" or os.geteuid() != 0:
+        return "network namespaces need root on Linux"
+    if not os.path.exists("/dev/net/tun"):
+        return "there is no /dev/net/tun: `modprobe tun`"
+    return "" if shutil.which("ip") else not_installed("ip", "iproute2")
+
+
 def skip_at_missing_libraries() -> None:
     """Any test is skipped when it first uses a native library that this machine cannot have."""
     if not (HAS_COMPILER or build.library_path().exists()):  # with a compiler, that is a failure

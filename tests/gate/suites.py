@@ -131,6 +131,7 @@ DEPLOY = Suite(
     "scripts/tools/deploy",
     {"PATH": ":".join(["$PATH", *(f"$PWD/.venv-deploy/{package}/bin" for package in _BESIDE_A_NODE.split())])},
 )
+LINKS = replace(CONTAINERS, steps=(Step("links", "python -m pytest --timeout 900 tests/links"),))
 MACHINES = Suite((Step("machines", "python -m pytest tests/machines"),), "scripts/tools/machines")
 
 DEFAULT = Option("style, types, docs, the fast tests, real models, some simulated worlds and a real cluster", (USUAL,))
@@ -151,10 +152,11 @@ OPTIONS = {
     "--clients": Option("the clients of OpenAI, Triton and others, and Spark, Dask and Ray: 2.5 GB", (CLIENTS,)),
     "--stores": Option("S3 on MinIO and Ceph; IDUNNO_TEST_S3=minio or ceph selects one", STORES),
     "--deploy": Option("the image, the manifest, the systemd unit and the playbook: 2 GB", (DEPLOY,)),
+    "--links": Option("bulk traffic over slow and broken links between namespaces. It needs root", (LINKS,)),
     "--machines": Option("boots Debian under QEMU, and follows the manual. It needs root: 3 GB", (MACHINES,)),
     "--all": Option(
         "the release gate: every suite. On the same code, it goes on where it has stopped",
-        (FULL_WITH_SERVERS, CONTAINERS, RELEASES, SKLEARN, MODELS, CLIENTS, *STORES, DEPLOY, MACHINES),
+        (FULL_WITH_SERVERS, CONTAINERS, RELEASES, SKLEARN, MODELS, CLIENTS, *STORES, DEPLOY, LINKS, MACHINES),
         resumes=True,
     ),
 }
