@@ -1,5 +1,5 @@
-"""The client process of bench/store/files.py: orders as JSON lines on standard input, answers as
-JSON lines on standard output."""
+"""The client process of bench/store: orders as JSON lines on standard input, answers as JSON
+lines on standard output."""
 
 from __future__ import annotations
 
@@ -50,6 +50,19 @@ class Orders:
         answer = await self.cluster.put(path, name)
         assert not answer.degraded, answer.why
         return {"seconds": time.perf_counter() - began}
+
+    async def puts_at_once(self, ids: list[str], size: int, seconds: float) -> dict[str, Any]:
+        """Put new content under each id, which decides the order of the chain."""
+        client = self.cluster.file_client
+        sources = {put: source_of(os.urandom(size)) for put in ids}
+        puts = (client.put(source, put, size=size, put=put, timeout_s=seconds) for put, source in sources.items())
+        began = time.perf_counter()
+        answers = await asyncio.gather(*puts, return_exceptions=True)
+        return {
+            "seconds": time.perf_counter() - began,
+            "errors": [repr(answer) for answer in answers if isinstance(answer, BaseException)],
+            "degraded": sum(answer.degraded for answer in answers if not isinstance(answer, BaseException)),
+        }
 
     async def get(self, path: str, name: str) -> dict[str, Any]:
         began = time.perf_counter()

@@ -260,6 +260,15 @@ class Network:
     def log_in(self, client: Machine, member: Machine, role: str = "user") -> None:
         client.run("login", member.listen, "--token", member.json("token", "new", "--role", role)["token"])
 
+    def given_up(self) -> list[dict[str, Any]]:
+        """The log lines in which a node has given up another, as a replica or as a member."""
+        return [
+            line
+            for machine in self.machines
+            for line in machine.log()
+            if line["text"] == "replica failed" or (line["text"] == "member changed" and line["new"] == "failed")
+        ]
+
     def random_file(self, name: str, size: int) -> Path:
         path = self.folder / name
         path.write_bytes(os.urandom(size))
