@@ -304,9 +304,7 @@ class Models(Base):
         load_s, deadline = (await config_of(self, model)).load_timeout, self._deadline(DEPLOY_S)
         info = await self._call(SET_STOPPED, StopModel(model, False, new_request()), deadline)
         deadline.extend_default(load_s or (GPU_LOAD_S if info.gpus else 0.0))
-        async with reporting_setup(
-            self, model, info.version, deadline, log.info, log.warning, (), shows_log=bool(info.gpus)
-        ):
+        async with reporting_setup(self, info, deadline, log.info, log.warning, (), shows_log=bool(info.gpus)):
             info = await until_deployed(self, info, deadline, None)
             await until_loaded(self, model, deadline)
         await warn_of_unopened_gpus(self, info, log.warning)
@@ -337,7 +335,7 @@ class Models(Base):
         async with (
             explaining_files(self, model, info.version),
             reporting_kills(self, model, log.warning, deadline),
-            reporting_setup(self, model, info.version, deadline, log.info, log.warning, (), shows_log=bool(info.gpus)),
+            reporting_setup(self, info, deadline, log.info, log.warning, (), shows_log=bool(info.gpus)),
         ):
             info = await until_deployed(self, info, deadline, None)
         await warn_of_unopened_gpus(self, info, log.warning)

@@ -9,16 +9,19 @@ from typing import Final
 from idunno.base.errors import IdunnoError
 from idunno.client.connection.base import REQUEST_S, Base, Deadline
 from idunno.features.model_logs.client import newest_line
+from idunno.scheduler.api.calls import GET_MODEL, GetModel, ModelInfo
 from idunno.scheduler.api.setup import SETUP, AskSetup
 
 POLL_S: Final = 0.5
+QUIET_S: Final = 10.0
+"""After this long without a new step, the user is told which workers the deploy waits for."""
+NAMED_MAX: Final = 5
 
 
 @contextlib.asynccontextmanager
 async def reporting_setup(
     client: Base,
-    model: str,
-    version: int,
+    info: ModelInfo,
     deadline: Deadline,
     report: Callable[[str], None],
     warn: Callable[[str], None],
@@ -29,9 +32,16 @@ async def reporting_setup(
     """Report each new step once, whichever worker takes it first. Time in which workers install
     does not count against a default deadline. `warn` gets the notices that are not `known`.
     `shows_log`: a step is followed by the newest line that the version has printed."""
+    model, version, told = info.model, info.version, set(known)
+    now_s = asyncio.get_running_loop().time
+
+    def tell(line: str) -> None:
+        if line and line not in told:
+            told.add(line)
+            report(line)
 
     async def follow() -> None:
-        told = set(known)
+        quiet_since_s = now_s()
         while True:
             await asyncio.sleep(POLL_S)
             with contextlib.suppress(IdunnoError):  # the deploy's own calls report errors
@@ -44,11 +54,18 @@ async def reporting_setup(
                     deadline.renew_default()
                     if step not in told:
                         told.add(step)
-                        report(f"{node}: {step}")
+                        tell(f"{node}: {step}")
+                        quiet_since_s = now_s()
                         line = await newest_line(client, model, version, node) if shows_log else ""
                         if line and line not in told:
                             told.add(line)
                             report(f"{node}| {line}")
+                if now_s() - quiet_since_s >= QUIET_S:
+                    quiet_since_s = now_s()
+                    for node, step in list(setup.steps.items())[:NAMED_MAX]:  # a faster one may have told it
+                        tell(f"{node}: {step}")
+                    if not setup.steps:
+                        tell(await _awaited_workers(client, info))
 
     following = asyncio.create_task(follow())
     try:
@@ -57,3 +74,10 @@ async def reporting_setup(
         following.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await following
+
+
+async def _awaited_workers(client: Base, seen: ModelInfo) -> str:
+    """A line that names those which have yet to set the version up; "" if there is none."""
+    info = await client.session.call(GET_MODEL, GetModel(seen.model, seen=seen), timeout_s=REQUEST_S)
+    names = [worker.node for worker in info.workers if worker.state == "assigned"]
+    return f"waiting for {', '.join(names[:NAMED_MAX])} to set up version {info.version}" if names else ""

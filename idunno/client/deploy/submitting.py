@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from idunno.base.errors import IdunnoError, Incompatible, from_code
 from idunno.client import compat
-from idunno.client.connection.base import Base, Deadline, new_request
+from idunno.client.connection.base import TRANSFER_S, Base, Deadline, new_request
 from idunno.client.deploy.conversions import convert
 from idunno.client.deploy.planning import VersionPlan
 from idunno.client.deploy.request import DeployRequest, Listener
@@ -42,7 +42,8 @@ class Submitted(NamedTuple):
 
 
 async def upload_files(client: Base, plan: VersionPlan, deadline: Deadline, listener: Listener) -> Upload:
-    request_id = new_request()
+    """By default it has the time of any transfer, which does not count against `deadline`."""
+    request_id, upload_deadline = new_request(), client._deadline(TRANSFER_S)
     model, found = plan.request.model, plan.source.found
     parts: list[ImageUpload | FetchedUpload] = []
     if found.fetched is not None:
@@ -55,12 +56,14 @@ async def upload_files(client: Base, plan: VersionPlan, deadline: Deadline, list
     try:
         for part in parts:
             private += await part.store(listener.inform, listener.sent)
-            deadline.renew_default()
-        files = await put_model(client, model, request_id, found, deadline, None if found.image else listener.sent)
+            upload_deadline.renew_default()
+        sent = None if found.image else listener.sent
+        files = await put_model(client, model, request_id, found, upload_deadline, sent)
     except BaseException:
         for part in parts:
             await part.discard()
         raise
+    deadline.renew_default()
     return Upload(request_id, [*files, *private])
 
 

@@ -51,7 +51,7 @@ async def await_version(
     gate = Gate(client, model, version, deadline)
     told = source.found.notes
     async with reporting_setup(
-        client, model, version, deadline, listener.inform, listener.warn, told, shows_log=source.found.image is not None
+        client, submitted.info, deadline, listener.inform, listener.warn, told, shows_log=source.found.image is not None
     ):
         deployed = until_deployed(client, submitted.info, deadline, listener.progress, submitted.message)
         try:

@@ -28,7 +28,7 @@ from idunno.worker.hosting.example_check import ExampleCheck
 from idunno.worker.hosting.loads import Content, ModelLoader
 from idunno.worker.hosting.model_code import ModelCode, Unresolvable
 from idunno.worker.hosting.replays import PendingReplay, PrepareReplay
-from idunno.worker.hosting.states import load_progress
+from idunno.worker.hosting.states import fetch_progress, load_progress
 from idunno.worker.processes import reasons
 from idunno.worker.processes.life_cycle import Process
 from idunno.worker.storage.signatures import StoredSignature, digest
@@ -56,6 +56,7 @@ class VersionSetup:
         self._installation = AsyncExitStack()
         self._load_allowed, self._must_test_load = asyncio.Event(), host.assignment.is_untried
         self._is_replaying = False
+        self._fetch_began_ms: int | None = None
         self.signature_file: StoredSignature  # set by `install`, which comes before all loads
         self.shares_cores = False  # its engine does that itself, in one process
         self.example = ExampleCheck()
@@ -77,6 +78,8 @@ class VersionSetup:
         host = self._host
         loading_ms = host.loads.running_ms if host.is_setting_up else 0
         step = load_progress(loading_ms, host.restarts.settings.timeouts) or self._code.progress(*host.key)
+        if self._fetch_began_ms is not None:
+            step = fetch_progress(self._loader.now_ms() - self._fetch_began_ms, host.files.size)
         if self._is_replaying:
             step = "trying the new version on recent rows"
         return "\n".join([step, *map(self._notice_of, self._loader.displaced_by(host))])
@@ -114,7 +117,7 @@ class VersionSetup:
         async with self._loader.signature_reads:
             host.signature = await self.signature_file.read()
         if self._must_load() and not self._load_allowed.is_set():  # another worker goes first
-            await host.files.prefetch()
+            await self._fetching(host.files.prefetch())
             await self._load_allowed.wait()
             host.signature = await self.signature_file.read()
         return self._must_load()
@@ -124,7 +127,7 @@ class VersionSetup:
         replay = None
         if self._prepare_replay is not None and self._must_test_load:
             replay = await self._prepare_replay(*self._host.key)
-        await self._host.files.pin()
+        await self._fetching(self._host.files.pin())
         return replay
 
     async def load(self, replay: PendingReplay | None) -> Process:
@@ -152,6 +155,13 @@ class VersionSetup:
 
     async def close(self) -> None:
         await self._installation.aclose()
+
+    async def _fetching(self, fetch: Awaitable[None]) -> None:
+        self._fetch_began_ms = self._loader.now_ms()
+        try:
+            await fetch
+        finally:
+            self._fetch_began_ms = None
 
     def _notice_of(self, displaced: Key) -> str:
         model, version = displaced

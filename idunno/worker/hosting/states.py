@@ -4,6 +4,7 @@ from __future__ import annotations
 from typing import Final
 
 from idunno.models.timeouts import LOAD_S, TimeoutSettings
+from idunno.sandbox.host.limits import megabytes
 from idunno.worker.core.model_memory import Key
 from idunno.worker.hosting.loads import ModelLoader
 from idunno.worker.storage.model_files import ModelFiles
@@ -22,7 +23,7 @@ TRANSITIONS: Final[dict[str, dict[str, str]]] = {
 SERVING_STATES: Final = ("ready", "asleep", "waking")
 """The states in which the worker accepts tasks: an unloaded model is loaded on demand."""
 SLOW_LOAD_MS: Final = 10_000
-"""After this long, a client that waits for a deploy is told that the model is loading."""
+"""After this long, a client that waits for a deploy is told that the model is fetched or loaded."""
 PROGRESS_MS: Final = 30_000
 """It is told again at this interval."""
 
@@ -31,6 +32,11 @@ def next_state(state: str, event: str, key: Key) -> str:
     if event not in TRANSITIONS[state]:
         raise AssertionError(f"model {key[0]}: no {event!r} in {state!r}")
     return TRANSITIONS[state][event]
+
+
+def fetch_progress(fetching_ms: int, size: int) -> str:
+    """For a client that waits for a deploy; "" at first."""
+    return f"still fetching the model's files ({megabytes(size)})" if fetching_ms >= SLOW_LOAD_MS else ""
 
 
 def load_progress(loading_ms: int, timeouts: TimeoutSettings) -> str:
