@@ -1,4 +1,4 @@
-# Times in the form that users and programs read and write.
+# Times in the form that users and programs read and write, and the time that a transfer may take.
 from __future__ import annotations
 
 import re
@@ -17,6 +17,14 @@ _DURATION: Final = re.compile(r"([0-9]+(?:\.[0-9]+)?|\.[0-9]+)(ms|s|m|h|d|w|)")
 DURATION_MAX_S: Final = 100 * 365 * 86_400.0
 """The longest duration. Nothing is kept or waited for longer than a life, and in milliseconds it
 still fits everywhere."""
+SLOW_LINK_BYTES_PER_S: Final = 25_000
+"""The share of one of ten transfers on a link of 2 Mbit/s."""
+
+
+def slow_link_s(size: int) -> int:
+    """What a node adds to the timeout of a transfer of so many bytes, since no user can lengthen
+    it. The file client gives up a transfer that stalls much sooner."""
+    return size // SLOW_LINK_BYTES_PER_S
 
 
 def iso_time(at_ms: int) -> str:

@@ -11,6 +11,7 @@ import msgspec
 from blake3 import blake3
 
 from idunno.base.errors import Cancelled, Conflict, IdunnoError, InvalidArgument
+from idunno.base.times import slow_link_s
 from idunno.client.connection.base import REQUEST_S
 from idunno.client.files.files import discard
 from idunno.client.jobs.jobs import Jobs
@@ -27,8 +28,9 @@ async def submit_request(
     other options, and NotReady if it `is_awaited` and its model is stopped."""
     digest = await asyncio.to_thread(lambda: blake3(content).hexdigest(16))
     files, version = cluster.file_client, 0
+    timeout_s = REQUEST_S + slow_link_s(len(content))
     try:
-        put = await files.put(source_of(content), input_name(job), size=len(content), system=True, timeout_s=REQUEST_S)
+        put = await files.put(source_of(content), input_name(job), size=len(content), system=True, timeout_s=timeout_s)
         version = put.version
     except Conflict:
         await cluster.job(job)  # it is submitted already, so its input is closed

@@ -15,11 +15,11 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.disk import Buffer
 from idunno.base.errors import DeadlineExceeded, IdunnoError, NotFound, TooLarge
 from idunno.base.ids import Index
 from idunno.base.latency import Timing
 from idunno.base.tasks import Tasks
+from idunno.base.times import slow_link_s
 from idunno.coordinator.state_machine.job_targets import awaits_start, models_called
 from idunno.coordinator.state_machine.schema import applications
 from idunno.coordinator.state_machine.schema.commands import CompleteTask
@@ -30,7 +30,7 @@ from idunno.gateway.inference.core.request import DEADLINE_S
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.calls import PREDICT, PredictFile
 from idunno.scheduler.api.durable import StoredResponse
-from idunno.sdfs.client.file_client import source_of
+from idunno.sdfs.client.file_client import appending_to, source_of
 from idunno.wire.calls import Actor, Caller, Role, send_all
 
 log = logging.getLogger("idunno.gateway")
@@ -148,14 +148,12 @@ class DurableRequests:
             raise
 
     async def _predict(self, job: JobRecord, needs_s: float = 0.0) -> StoredResponse:
-        lines = bytearray()
+        content, lines = bytearray(), bytearray()
+        fetch_s = DEADLINE_S + slow_link_s(job.input_size)  # it does not count against the model's time
+        await self._node.files.get(job.input_name, appending_to(content), version=job.input_version, timeout_s=fetch_s)
         request = PredictFile(job.model, 0, job.input_kind, may_wait=not needs_s, options=job.options)
         async with self._local.open(PREDICT, request, timeout_s=needs_s or DEADLINE_S) as stream:
-
-            async def send(offset: int, piece: Buffer) -> None:
-                await send_all(stream.send, piece)
-
-            await self._node.files.get(job.input_name, send, version=job.input_version, timeout_s=DEADLINE_S)
+            await send_all(stream.send, content)
             await stream.end()
             while (item := await stream.receive()) is not None:
                 lines += item.body
@@ -173,7 +171,8 @@ class DurableRequests:
         put, size, blocks = "", len(content), tuple[Block, ...]()
         if size > SMALL_BYTES_MAX:
             name = output_name(job.job, 0)
-            uploaded = await self._node.files.upload(source_of(content), name, size=size, timeout_s=DEADLINE_S)
+            timeout_s = DEADLINE_S + slow_link_s(size)
+            uploaded = await self._node.files.upload(source_of(content), name, size=size, timeout_s=timeout_s)
             put, blocks, content = uploaded.put, tuple(uploaded.blocks), b""
         errors = int(response.output is None)
         command = CompleteTask(job.job, 0, self._node.id, put, size, blocks, content, 1 - errors, errors, Timing())

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from idunno.base.disk import Buffer
 from idunno.base.errors import InvalidArgument
 from idunno.base.tasks import in_thread
+from idunno.base.times import slow_link_s
 from idunno.coordinator.state_machine.schema.names import is_private
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models.images.config import (
@@ -20,7 +21,6 @@ from idunno.models.images.config import (
     check_size,
     compression_of,
     decode,
-    slow_transfer_s,
 )
 from idunno.models.images.paths import config_path, layer_path
 from idunno.models.kinds.folders import ENTRY
@@ -82,7 +82,7 @@ async def fetch_layer(store: FileClient, file: ModelFile, digest: str, target: P
                 raise _invalid(f"layer {digest[:12]} is compressed")
             await in_thread(write, piece)
 
-        timeout_s = TRANSFER_S + slow_transfer_s(file.size)
+        timeout_s = TRANSFER_S + slow_link_s(file.size)
         await store.fetch(file.blocks, sink, what=f"layer {digest[:12]}", timeout_s=timeout_s)
     if hasher.hexdigest() != digest:
         raise _invalid(f"layer {digest[:12]} does not match its digest")

@@ -29,6 +29,7 @@ from idunno.base import tasks
 from idunno.base.disk import Buffer, Disk, File, opened
 from idunno.base.errors import Corrupt, Exhausted, IdunnoError, NotFound
 from idunno.base.ids import BlockId, check_file_name
+from idunno.base.times import slow_link_s
 from idunno.coordinator.state_machine.schema.records import Block
 from idunno.sdfs.client.file_client import FileClient
 
@@ -37,7 +38,7 @@ log = logging.getLogger("idunno.worker")
 FOLDER: Final = "cache"
 BYTES_MAX: Final = 4 * 1024**3
 FETCH_S: Final = 120.0
-"""Timeout for fetching one entry: 4 GiB from a peer over gigabit take 35 s."""
+"""Timeout for fetching a small file, which may wait for elections. The size adds to it."""
 ROOM_S: Final = 60.0
 """How long a request waits for others to release their pins."""
 UNUSED_S: Final = 60.0
@@ -248,17 +249,18 @@ class Cache:
             self._evict(entry)
 
     async def _fetch(self, entry: _Entry) -> None:
+        timeout_s = FETCH_S + slow_link_s(entry.size)
         try:
             await self._make_room(entry)
             await self._disk.make_directory(entry.folder)
-            async with asyncio.timeout(FETCH_S):
+            async with asyncio.timeout(timeout_s):
                 for part in entry.parts:
                     await self._fetch_part(entry, part)
         except BaseException as error:
             self._evict(entry)
             if isinstance(error, TimeoutError):
                 what = ", ".join(part.name for part in entry.parts[:3])
-                raise Exhausted(f"{what}: not fetched within {FETCH_S:g} s ({entry.size} bytes)") from None
+                raise Exhausted(f"{what}: not fetched within {timeout_s:g} s ({entry.size} bytes)") from None
             raise
         entry.fetch = None
 
@@ -281,7 +283,7 @@ class Cache:
                 raise Corrupt(f"{part.name} has more than its {part.size} bytes")
             await file.write(start + offset, [data])
 
-        await self._files.fetch(part.blocks, write, what=part.name, timeout_s=FETCH_S * (1 + part.size // BYTES_MAX))
+        await self._files.fetch(part.blocks, write, what=part.name, timeout_s=FETCH_S + slow_link_s(part.size))
         if end != part.size:
             raise Corrupt(f"{part.name} has {end} bytes, not {part.size}")
 

@@ -13,6 +13,7 @@ from typing import Final, TypeVar
 from idunno.base.disk import Buffer
 from idunno.base.errors import DiskFailed, Exhausted
 from idunno.base.os_errors import reason
+from idunno.base.times import slow_link_s
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.sandbox.host.limits import DISK_QUOTA_MIN, DISK_RESERVE, megabytes
 from idunno.sdfs.client.download import Sink
@@ -48,12 +49,12 @@ async def write(files: FileClient, name: str, content: bytes, *, if_version: int
 
 async def fetch(files: FileClient, file: ModelFile, path: str) -> None:
     async with _sink(path, file.size) as sink:
-        await files.fetch(file.blocks, sink, what=file.path, timeout_s=TRANSFER_S)
+        await files.fetch(file.blocks, sink, what=file.path, timeout_s=TRANSFER_S + slow_link_s(file.size))
 
 
 async def get(files: FileClient, name: str, size: int, path: str) -> None:
     async with _sink(path, size) as sink:
-        await files.get(name, sink, timeout_s=TRANSFER_S)
+        await files.get(name, sink, timeout_s=TRANSFER_S + slow_link_s(size))
 
 
 async def put(files: FileClient, path: str, name: str) -> int:
@@ -64,7 +65,8 @@ async def put(files: FileClient, path: str, name: str) -> int:
             return await on_disk(lambda: file.read(length))
 
         size = os.fstat(file.fileno()).st_size
-        return (await files.put(source, name, size=size, if_version=None, timeout_s=TRANSFER_S, system=True)).version
+        timeout_s = TRANSFER_S + slow_link_s(size)
+        return (await files.put(source, name, size=size, if_version=None, timeout_s=timeout_s, system=True)).version
 
 
 @asynccontextmanager

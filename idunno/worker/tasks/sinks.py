@@ -10,6 +10,7 @@ from idunno.base.disk import Buffer, opened
 from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.base.latency import Timing
 from idunno.base.text import one_line
+from idunno.base.times import slow_link_s
 from idunno.coordinator.state_machine.schema.dataset_commands import CompleteSplit
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Receipt
@@ -70,7 +71,7 @@ class StoredBlocks:
             source,
             output_name(lease.job, lease.task),
             size=size,
-            timeout_s=STORE_S,
+            timeout_s=STORE_S + slow_link_s(size),
             system=True,
             put=f"{lease.job[:64]}-{lease.task}-{lease.attempt}-{context.me}-{context.boot}",
         )

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from idunno.base.disk import Buffer
 from idunno.base.errors import DiskFailed, IdunnoError
+from idunno.base.times import slow_link_s
 from idunno.coordinator.state_machine.schema.names import volume_directory
 from idunno.coordinator.state_machine.schema.volumes import RecordCopy, ReleaseVolume, VolumeCopy, VolumeRecord
 from idunno.models.hosted.volumes import BUSY, CLEAN, HISTORY_SINCE, KILLED
@@ -19,7 +20,7 @@ from idunno.sandbox.host import folders
 from idunno.sandbox.volumes.layout import MIRROR, RELEASED
 from idunno.sandbox.volumes.parts import Part
 from idunno.sdfs.client.upload import Source
-from idunno.worker.storage.stored_files import on_disk
+from idunno.worker.storage.stored_files import TRANSFER_S, on_disk
 from idunno.worker.volumes.helper import Helper, helper_for
 from idunno.worker.volumes.holding import Holding
 from idunno.worker.volumes.writer import Writer
@@ -82,7 +83,9 @@ class Copies:
     async def feed(self, names: Sequence[str], helper: Helper) -> None:
         """Give these stored parts to a helper that unpacks."""
         for name in names:
-            await self._holding.node.files.get(name, lambda offset, data: helper.write(data))
+            stored = self._holding.machine.namespace.find(name)
+            timeout_s = TRANSFER_S + slow_link_s(stored.size if stored else 0)
+            await self._holding.node.files.get(name, lambda offset, data: helper.write(data), timeout_s=timeout_s)
         helper.end_input()
         await helper.receive()
 
@@ -138,8 +141,9 @@ class Copies:
         if lacking:
             await helper.send("write_parts", lacking)
         for number in lacking:
-            source = _source(helper, parts[number])
-            await holding.node.files.put(source, names[number], size=parts[number].size, system=True)
+            source, size = _source(helper, parts[number]), parts[number].size
+            timeout_s = TRANSFER_S + slow_link_s(size)
+            await holding.node.files.put(source, names[number], size=size, system=True, timeout_s=timeout_s)
         return unless_repeated(replace(copy, size=sum(part.size for part in parts), files=names), holding.record)
 
     async def _record(self, copy: VolumeCopy | None) -> None:

@@ -19,6 +19,7 @@ from typing import Final, TypeVar
 from idunno.base.disk import Buffer, Disk, opened
 from idunno.base.errors import Conflict, NotFound, Unavailable
 from idunno.base.tasks import for_each
+from idunno.base.times import slow_link_s
 from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.schema.records import Block, VersionRecord
 from idunno.coordinator.state_machine.state.namespace import Namespace
@@ -75,7 +76,8 @@ class SdfsStore:
                 await file.write(offset, [memoryview(block)[piece]])
 
         async with opened(self._disk, path) as file:
-            await self._files.fetch(list(pieces), sink, what=f"read of {folder}", timeout_s=TRANSFER_S)
+            timeout_s = TRANSFER_S + slow_link_s(sum(block.size for block in pieces))
+            await self._files.fetch(list(pieces), sink, what=f"read of {folder}", timeout_s=timeout_s)
             await _in_batches(list(small), read_small)
             for copy in copies:
                 if copy.file.name in small:
@@ -136,7 +138,8 @@ class SdfsStore:
         if record.small:  # users may not read its content as a block
             await self._files.get(_stored(folder, name), sink, timeout_s=REQUEST_S)
         else:
-            await self._files.fetch(record.blocks, sink, what=f"read of {folder}{name}", timeout_s=TRANSFER_S)
+            timeout_s = TRANSFER_S + slow_link_s(record.size)
+            await self._files.fetch(record.blocks, sink, what=f"read of {folder}{name}", timeout_s=timeout_s)
         return digest_of(hashed)
 
     async def _put(self, path: str, name: str, if_version: int) -> int:
@@ -150,7 +153,8 @@ class SdfsStore:
 
         async with opened(self._disk, path) as file:
             size = await file.size()
-            return (await self._files.put(source, name, size=size, if_version=if_version, timeout_s=TRANSFER_S)).version
+            timeout_s = TRANSFER_S + slow_link_s(size)
+            return (await self._files.put(source, name, size=size, if_version=if_version, timeout_s=timeout_s)).version
 
     async def _namespace(self) -> Namespace:
         return (await self._cluster.read(REQUEST_S)).namespace

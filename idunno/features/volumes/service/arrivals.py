@@ -7,6 +7,7 @@ import logging
 from typing import Final
 
 from idunno.base.errors import IdunnoError
+from idunno.base.times import slow_link_s
 from idunno.coordinator.state_machine.schema.volumes import AnswerMove, VolumeRecord
 from idunno.features.volumes.core.moves import versions_using
 from idunno.node.system.context import NodeContext
@@ -18,7 +19,7 @@ from idunno.worker.trial_host import TrialHost
 log = logging.getLogger("idunno.volumes")
 
 INSTALL_S: Final = 1_800.0
-"""Enough for an image of many gigabytes."""
+"""Enough to unpack an image of many gigabytes. The time to fetch it adds to this."""
 
 
 class Arrivals:
@@ -51,7 +52,7 @@ class Arrivals:
             return ""
         host = self._agent.new_host(TrialHost, assignment_of(versions[0]))
         try:
-            async with asyncio.timeout(INSTALL_S):
+            async with asyncio.timeout(INSTALL_S + slow_link_s(sum(file.size for file in versions[0].files))):
                 await host.prepare()
         except (IdunnoError, TimeoutError) as error:
             return f"{self._node.name} cannot set up version {versions[0].version}: {str(error) or 'it took too long'}"

@@ -12,6 +12,7 @@ from idunno.base.errors import Exhausted, InvalidArgument, Unavailable
 from idunno.node.system.disk import RealDisk, ThreadOffload
 from idunno.worker.storage import cache as cache_module
 from idunno.worker.storage.cache import Cache, Part
+from tests.support.memory_disk import MemoryDisk
 from tests.support.worker import MemoryFiles, until
 
 pytestmark = pytest.mark.real_time
@@ -200,3 +201,22 @@ async def test_an_input_need_not_fit_into_the_cache(tmp_path: Path, monkeypatch:
             pin.release()
         with pytest.raises(Exhausted):
             await cache.pin_input(part(files, content), None, is_plan=False)
+
+
+class SlowFiles(MemoryFiles):
+    """Each block of 1 MiB takes 5 s, as at 2 Mbit/s."""
+
+    async def fetch(self, blocks, sink, *, what, timeout_s):
+        async with asyncio.timeout(timeout_s):
+            await asyncio.sleep(5 * len(blocks))
+            await super().fetch(blocks, sink, what=what, timeout_s=timeout_s)
+
+
+@pytest.mark.virtual_time
+@pytest.mark.slow
+async def test_a_model_may_take_minutes_over_a_slow_link() -> None:
+    files = SlowFiles()
+    cache = Cache(MemoryDisk(), files)
+    await cache.open()
+    (await cache.pin([Part("model", "model", 25 << 20, 25 * files.add(bytes(1 << 20)))])).release()
+    await cache.close()
