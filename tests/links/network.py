@@ -32,7 +32,7 @@ from pathlib import Path
 from typing import Any
 
 from idunno.node.directory.config import change_setting
-from tests.cluster.harness import CommandFailed, until
+from tests.cluster.harness import CommandFailed, listens, until
 from tests.links.router import Direction, Link, Port, Router
 
 PORT = 7400
@@ -84,7 +84,7 @@ class Machine:
         self.name, self.address, self.listen = name, address, f"{address}:{PORT}"
         self.folder, self.directory = folder, folder / "node"
         self.outgoing, self.incoming = Direction(), Direction()
-        self.variables = {"IDUNNO_HOME": str(folder / "home")}
+        self.variables = {"IDUNNO_HOME": str(folder / "home"), "no_proxy": "*"}
         """Its processes get these, and this process's other than idunno's own."""
         self._node: subprocess.Popen[str] | None = None
         self._children: list[subprocess.Popen[str]] = []
@@ -166,6 +166,9 @@ class Machine:
         with open(self.folder / "output", "a") as output:
             self._node = self.start("node", "run", "--dir", self.directory, output=output)
 
+    def until_node_listens(self) -> None:
+        until(lambda: listens(self.directory), f"the node of {self}", timeout_s=60)
+
     def kill_node(self) -> None:
         assert self._node is not None, f"{self} has no node"
         os.killpg(self._node.pid, signal.SIGKILL)
@@ -240,7 +243,7 @@ class Network:
         created = first.json("init", "--dir", first.directory, "--name", first.name, "--listen", first.listen)
         self.join_token: str = created["token"]
         first.start_node(**settings)
-        until((first.directory / "node.sock").exists, f"the node of {first}", timeout_s=60)
+        first.until_node_listens()
         first.run("status", "--wait", 60)
         for machine in others:
             self.join(machine, first)
@@ -251,6 +254,16 @@ class Network:
 
         until(is_formed, "all members", timeout_s=90)
         first.run("status", "--wait", 60)
+
+    def add_node(self, machine: Machine, member: Machine, **settings: object) -> None:
+        """Join and start one more, and wait until `member` sees it."""
+        self.join(machine, member)
+        machine.start_node(**settings)
+
+        def is_active() -> bool:
+            return any((one["name"], one["state"]) == (machine.name, "active") for one in member.json("members"))
+
+        until(is_active, f"the node of {machine}", timeout_s=90)
 
     def join(self, machine: Machine, member: Machine, *, check: bool = True) -> Finished:
         """Run `idunno join` on `machine`. Its node is not started."""
