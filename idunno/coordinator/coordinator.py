@@ -283,6 +283,8 @@ class Coordinator:
                 "no leader is known: too few voters are up, or one is being elected; see `idunno status`; " + WHEN_LOST
             )
         text = f"{what} did not finish within {timeout_s:g} s: {attempts.last}; see `idunno status`"
+        for node in self.machine.roster.nodes():  # consensus knows only their ids
+            text = text.replace(node.node, node.name)
         raise DeadlineExceeded(text) if attempts.unsure else NoQuorum(f"{text}; {WHEN_LOST}")
 
     async def _while_led_by(self, leader: NodeId, call: Awaitable[A]) -> A:
