@@ -274,18 +274,23 @@ class Network:
         client.run("login", member.listen, "--token", member.json("token", "new", "--role", role)["token"])
 
     def given_up(self) -> list[dict[str, Any]]:
-        """The log lines in which a node has given up another, as a replica or as a member."""
-        return [
-            line
-            for machine in self.machines
-            for line in machine.log()
-            if line["text"] == "replica failed" or (line["text"] == "member changed" and line["new"] == "failed")
-        ]
+        """The log lines in which a node has given up another, as a replica, member or link."""
+        return [line for machine in self.machines for line in machine.log() if _gives_up(line)]
 
     def random_file(self, name: str, size: int) -> Path:
         path = self.folder / name
         path.write_bytes(os.urandom(size))
         return path
+
+
+def _gives_up(line: dict[str, Any]) -> bool:
+    match line["text"]:
+        case "member changed":
+            return line["new"] == "failed"
+        case "scheduler decided":  # writes do not wait for a node that still gets a snapshot
+            return line["reason"].startswith("set-presence failed") and "snapshot" not in line["reason"]
+        case text:
+            return text in ("replica failed", "link carries no data")
 
 
 def plain_transfer_s(sender: Machine, receiver: Machine, size: int) -> float:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import sys
 import time
 from collections.abc import Iterator
@@ -11,6 +12,7 @@ import pytest
 
 from idunno.sdfs.core.config import SdfsConfig
 from tests.cluster.harness import until
+from tests.containers.engine import write_files
 from tests.links import traffic
 from tests.links.network import FAST, Machine, Network, narrow
 
@@ -62,6 +64,16 @@ def test_four_puts_at_once(network):
     assert [response["copies"] for response in responses] == [3] * 4
     for path in paths:
         traffic.get(c, path)
+
+
+def test_many_small_files(network):
+    """Their content is in the log."""
+    a, b, c, _ = network.machines
+    network.form_cluster(a, b, c)
+    folder = write_files(network.folder / "many", {str(number): os.urandom(4_000) for number in range(3_000)})
+    with slowed(network, c, 3_000 * 4_300):
+        assert "degraded" not in b.run("put", folder, "many").stderr
+    assert len(c.json("ls")) == 3_000
 
 
 def test_a_get_from_other_nodes(network):
@@ -147,7 +159,7 @@ def test_a_snapshot_to_a_joining_node(network):
     a, b, c, _ = network.machines
     network.form_cluster(a, b, **traffic.FOR_SNAPSHOTS)
     traffic.fill_state(network, a, 10_000)
-    with slowed(network, c, 7_000_000):
+    with slowed(network, c, 11_000_000):
         network.add_node(c, a)
-        assert until(lambda: traffic.installed_snapshot_bytes(c), "the snapshot", timeout_s=traffic.TIMEOUT_S) > 4e6
+        assert until(lambda: traffic.installed_snapshot_bytes(c), "the snapshot", timeout_s=traffic.TIMEOUT_S) > 9e6
     assert len(c.json("ls")) == 10_000

@@ -114,7 +114,7 @@ def digest_of_copy(machine: Machine) -> str:
 
 
 def fill_state(network: Network, machine: Machine, files: int) -> None:
-    """Put small files, each of which adds half a kilobyte to a snapshot."""
+    """Put small files, each of which adds a kilobyte to a snapshot."""
     names = (os.urandom(110).hex() for _ in range(files))
     folder = write_files(network.folder / "many", {name: name[:16] for name in names})
     machine.run("put", folder, "n" * 250, timeout_s=TIMEOUT_S)
