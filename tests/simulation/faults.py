@@ -15,6 +15,7 @@ import asyncio
 import random
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from tests.simulation.admin import Admin
@@ -253,6 +254,32 @@ class Faults:
     def narrow(self, chosen: list[Machine]) -> bool:
         return self._worse("narrow", lambda quality: setattr(quality, "bytes_per_s", 200e3))
 
+    def narrow_link(self, chosen: list[Machine]) -> bool:
+        """All connections of one machine share 2 or 20 Mbit/s."""
+        machine, links = self.some(chosen, running=False)[0], self.world.network.links
+        link = links.make_narrow(machine.address, self.rng.choice([250e3, 2.5e6]))
+        self.world.trace.tell("link is narrow", machine=machine.name, bytes_per_s=link.up.bytes_per_s)
+        self.lasts(self.length_s(2.0, 20.0), partial(links.narrow.pop, machine.address, None), [machine])
+        return True
+
+    def size_limit(self, chosen: list[Machine]) -> bool:
+        """Full-size packets are lost between a machine and some others, often for long enough that
+        the cluster finds it."""
+        machine, limits = self.some(chosen, running=False)[0], self.world.network.links.packet_bytes_max
+        others = [m for m in self.world.machines if m is not machine]
+        others = self.rng.sample(others, self.rng.choice([1, len(others)]))
+        pairs = [pair for m in others for pair in ((m.address, machine.address), (machine.address, m.address))]
+        limits.update(dict.fromkeys(pairs, 1_420))
+        self.world.trace.tell("large packets are lost", machine=machine.name, to=",".join(m.name for m in others))
+
+        def end() -> None:
+            for pair in pairs:
+                limits.pop(pair, None)
+            self.world.trace.tell("large packets pass", machine=machine.name)
+
+        self.lasts(self.length_s(2.0, 25.0), end, [])
+        return True
+
     def _worse(self, what: str, worse: Callable[[Quality], None]) -> bool:
         """All wires are worse for a while."""
         network = self.world.network
@@ -417,6 +444,8 @@ KINDS: Final[dict[str, Callable[[Faults, list[Machine]], bool]]] = {
     "disorder": Faults.disorder,
     "delay": Faults.delay,
     "narrow": Faults.narrow,
+    "narrow_link": Faults.narrow_link,
+    "size_limit": Faults.size_limit,
     "reset": Faults.reset,
     "slow_reader": Faults.slow_reader,
     "disk_errors": Faults.disk_errors,
@@ -428,6 +457,14 @@ KINDS: Final[dict[str, Callable[[Faults, list[Machine]], bool]]] = {
 }
 WEAR: Final = ("rot", "log_rot", "old_image")
 """What destroys something that was written and synced: rule 3."""
-NODES_LEAST: Final = {"partition": 2, "one_way": 2, "protocol": 2, "rot": 2, "log_rot": 4, "old_image": 4}
+NODES_LEAST: Final = {
+    "partition": 2,
+    "one_way": 2,
+    "protocol": 2,
+    "size_limit": 2,
+    "rot": 2,
+    "log_rot": 4,
+    "old_image": 4,
+}
 """What needs others: to be cut off from, or to hold the other copies of what is lost, and to go on
 without the machine."""
