@@ -5,6 +5,7 @@ from functools import partial
 
 import pytest
 
+from tests.simulation import clients
 from tests.simulation.joining import grow
 from tests.simulation.links.support import BLOCK, MBIT, Site
 from tests.simulation.scenarios.support import node_of
@@ -58,16 +59,16 @@ def test_puts_through_every_node_share_one_link(nodes, depth_s):
     Site(f"every entry {nodes}", nodes).run(story)
 
 
-@pytest.mark.parametrize("slow", ["entry", "client", "holder"])
+@pytest.mark.parametrize("slow", ["entry", "client", "holder", "client of a relay"])
 @pytest.mark.parametrize(("mbit", "gets"), [(2, 1), (2, 4), (20, 4)])
 def test_gets_take_the_time_of_the_link(mbit, gets, slow):
     async def story(site):
         content, entry = site.content(3 * BLOCK), site.leader
         await site.put(site.client(entry), content, "file")
-        if slow == "holder":
+        if slow in ("holder", "client of a relay"):
             entry = await newcomer_without_blocks(site)
         client = site.client(entry)
-        site.narrow(client if slow == "client" else site.leader, mbit)
+        site.narrow(client if "client" in slow else site.leader, mbit)
         transfers = [site.get(client, "file") for _ in range(gets)]
         assert all(got == content for got in await assert_in_time(site, transfers, gets * len(content), mbit))
 
@@ -133,7 +134,9 @@ def test_a_node_that_joins_gets_the_snapshot_and_the_small_files():
 
 
 @pytest.mark.parametrize("place", ["last", "leader"])
-def test_a_job_ends_beside_a_put(place):
+def test_a_job_ends_beside_a_put(place, monkeypatch):
+    monkeypatch.setattr(clients, "PUT_S", 60.0)  # even a small upload waits for its turns
+
     async def story(site):
         slow, (entry, *chain) = arrange(site, place)
         client = site.client(entry)

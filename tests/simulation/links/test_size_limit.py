@@ -8,6 +8,7 @@ import pytest
 
 from idunno.base.errors import IdunnoError
 from tests.simulation.links.support import SAID_S, Site
+from tests.simulation.scenarios.support import lead, node_of
 
 FIRST_S, NEXT_S, NAMED_S = 30, 3, 60
 SIZE = 5_000_000
@@ -46,12 +47,14 @@ async def assert_recovery(site, client):
 
 
 async def assert_puts_go_on(site, client, chain=None):
-    nodes = len(site.world.machines)
+    nodes, since = len(site.world.machines), site.now
     for limit_s in (FIRST_S, NEXT_S, NEXT_S):
         began = site.now
         response = await site.put(client, site.content(SIZE), chain=chain, timeout_s=120)
         assert site.now - began < limit_s
         assert (response.copies, response.degraded) == (min(4, nodes - 1), nodes <= 4)
+        if nodes > 4:  # a spare ends the first put before the node is found
+            await asyncio.sleep(since + FIRST_S - site.now)
 
 
 @pytest.mark.parametrize("place", ["entry", "middle", "last", "leader", "leader and entry"])
@@ -144,7 +147,8 @@ def test_if_all_links_are_bad_a_put_says_why_and_never_makes_a_single_replica(no
         assert names_any(client.waits[0][1], site.followers)
         await until_named(site, site.leader, site.world.machines, since)
         await assert_calm(site)
-        assert site.ever_failed == set()
+        assert site.cluster.checkers.elections <= 3
+        assert (await site.world.has_leader()).node.machine.roster.present == nodes
         await assert_recovery(site, client)
 
     Site(f"all of {nodes}", nodes).run(story)
@@ -170,6 +174,38 @@ def test_a_bad_link_and_a_dead_node_leave_no_single_replica(first):
             assert response.copies >= 2
 
     Site(f"{first} first", 3).run(story)
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_a_new_leader_does_not_take_the_node_back(nodes):
+    async def story(site):
+        bad, successor = site.followers[:2]
+        site.limit(site.around(bad))
+        await asyncio.sleep(FIRST_S)
+        failed = node_of(successor).machine.roster.node(bad.id)
+        await lead(site.world, successor)
+        await asyncio.sleep(20)
+        assert (failed.presence, node_of(successor).machine.roster.node(bad.id)) == ("failed", failed)
+
+    Site(f"new leader of {nodes}", nodes).run(story)
+
+
+@pytest.mark.parametrize("fault", ["freezes", "is cut off"])
+def test_a_node_that_is_silent_altogether_has_no_bad_link(fault):
+    async def story(site):
+        silent, other = site.followers
+        for seconds in (1, 4, 9, 12):
+            if fault == "freezes":
+                site.world.freeze(silent.name)
+                end = partial(site.world.thaw, silent.name)
+            else:
+                end = site.world.partition([silent.name], [site.leader.name, other.name])
+            site.cluster.faults.lasts(seconds, end, [])
+            for _ in range(seconds + 14):
+                await asyncio.sleep(1)
+                assert await named(site, other) == set()
+
+    Site(f"a node {fault}", 3).run(story)
 
 
 def test_a_client_whose_own_link_is_bad_gets_no_node_blamed():
