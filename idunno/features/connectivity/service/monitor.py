@@ -11,7 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from idunno.base.errors import IdunnoError, NotLeader
-from idunno.base.ids import NodeId
+from idunno.base.ids import NodeId, Term
 from idunno.base.tasks import Tasks, is_set_within
 from idunno.consensus.driver import RaftDriver
 from idunno.coordinator.api import Attention
@@ -61,7 +61,8 @@ class LinkMonitor:
         self._blamed: dict[NodeId, list[NodeId]] = {}
         self._is_blamed_by_leader = False
         peers.stalled.append(self._prober.doubt)
-        driver.on_leader.append(lambda leader, term: self._has_news.set())
+        self._leader_changed_s = 0.0
+        driver.on_leader.append(self._leader_changed)
         registrar.register(PROBE_LINK, respond_to_probe)
         registrar.register(REPORT_LINKS, self._take_report)
 
@@ -87,6 +88,10 @@ class LinkMonitor:
             replace(one, state="failed", reason=self.problem(one.node)) if one.node in failing else one
             for one in members
         ]
+
+    def _leader_changed(self, leader: NodeId | None, term: Term) -> None:
+        self._leader_changed_s = asyncio.get_running_loop().time()
+        self._has_news.set()
 
     def _names(self, nodes: list[NodeId]) -> list[str]:
         return sorted(map(self._machine.roster.name, nodes))
@@ -144,6 +149,9 @@ class LinkMonitor:
         return True
 
     async def _hand_over_if_blamed(self) -> None:
-        if self._me in self._blamed and self._goes_on_without_blamed():
+        # Until the others have reported, a new leader knows only its own probes. If all links are
+        # broken, each would blame itself and hand over at once.
+        has_heard_all = asyncio.get_running_loop().time() - self._leader_changed_s >= REPORT_S
+        if has_heard_all and self._me in self._blamed and self._goes_on_without_blamed():
             log.warning("the leader hands over", extra={"problem": self.problem(self._me)})
             await self._driver.hand_over()
