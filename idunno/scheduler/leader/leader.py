@@ -110,6 +110,7 @@ class SchedulerLeader:
         for record in machine.registry.models():
             self.dispatch.queues.set_weight(record.model, record.weight)
             self.dispatch.health.model_changed(record.model, record.version)
+        self._check_failed()
         jobs = [record.job for record in machine.ledger.unfinished()]
         self._order = len(jobs)
         self._unopened = dict(zip(reversed(jobs), range(len(jobs), 0, -1), strict=True))
@@ -161,7 +162,7 @@ class SchedulerLeader:
             elif worker is not None and worker.boot < boot:
                 self._on_worker_lost(node, f"worker {worker.name} was restarted")
         self._present = now
-        self.dispatch.set_failed(frozenset(node for node, (presence, _) in now.items() if presence == "failed"))
+        self._check_failed()
         self._check_pauses()
         self.holders.check_all()
         self.recheck_members()
@@ -408,6 +409,10 @@ class SchedulerLeader:
             self._presence_due = False
             self._write_presence()
         self.holders.arrange()
+
+    def _check_failed(self) -> None:
+        nodes = self._cluster.machine.roster.nodes()
+        self.dispatch.set_failed(frozenset(record.node for record in nodes if record.presence == "failed"))
 
     def _check_pauses(self) -> None:
         now_ms, machine = self._machine_ms(), self._cluster.machine
