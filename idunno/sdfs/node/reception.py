@@ -53,19 +53,13 @@ class Reception:
         stored = [node for response in responses for node in response.stored]
         return WriteBlockResponse(stored, [failure for response in responses for failure in response.failed])
 
-    def _check_pace(self, item: Item, began_s: float) -> None:
-        """A client on a slow link sends full items. One that trickles beside its other streams must
-        not have their time in the queue. Raises TimeoutError, like the limit for its block."""
-        is_overdue = asyncio.get_running_loop().time() - began_s > self._config.block_s
-        if is_overdue and len(item.body) < BODY_BYTES_ASSUMED and self._call.peer.node in (None, self._me):
-            raise TimeoutError
-
     async def _receive(self, copies: list[Copy]) -> None:
         """Give each item of the stream to all copies. Returns early when none needs more."""
         received, size, block = 0, self._call.request.size, self._call.request.block[:16]
-        began_s = asyncio.get_running_loop().time()
+        now_s = asyncio.get_running_loop().time
+        advanced_s = now_s()  # when the last whole item was stored
         while any(copy.wants for copy in copies):
-            item = await self._next_item()
+            item = await self._next_item(advanced_s)
             if item is None:
                 if received != size:
                     raise InvalidArgument(f"block {block} ended after {received} of {size} bytes")
@@ -73,22 +67,28 @@ class Reception:
             received += len(item.body)
             if received > size:
                 raise InvalidArgument(f"block {block} was announced with {size} bytes, but more arrived")
-            if received < size:
-                self._check_pace(item, began_s)
             if item.body:
                 # The chain comes first: its bytes are in progress while this waits for the disk
                 # here.
                 for copy in reversed(copies):
                     await copy.append(item.body)
+            if len(item.body) >= BODY_BYTES_ASSUMED or (item.body and received == size):
+                advanced_s = now_s()
 
-    async def _next_item(self) -> Item | None:
+    async def _next_item(self, advanced_s: float) -> Item | None:
         """A sender that stands still must not keep a place that others wait for."""
-        self._awaits_sender, idle_s = True, self._config.idle_s
+        idle_s, block_s, block = self._config.idle_s, self._config.block_s, self._call.request.block[:16]
+        # The other limits leave out the time in the queue, which a client's other streams can keep
+        # full. A client that is sending gets a whole item through in each turn.
+        is_from_client = self._call.peer.node in (None, self._me)
+        pace = asyncio.timeout_at(advanced_s + block_s if is_from_client else None)
+        self._awaits_sender = True
         try:
-            async with self._call.stall_timeout(idle_s):
+            async with pace, self._call.stall_timeout(idle_s):
                 return await self._call.receive()
         except TimeoutError:
-            block = self._call.request.block[:16]
+            if pace.expired():
+                raise DeadlineExceeded(f"too little arrived of block {block} in {block_s:.0f} s") from None
             raise DeadlineExceeded(f"nothing arrived of block {block} for {idle_s:.0f} s") from None
         finally:
             self._awaits_sender = False
