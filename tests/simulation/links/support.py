@@ -8,6 +8,8 @@ from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
 from typing import Any, Final
 
+import pytest
+
 from idunno.coordinator.api import STATUS, Status, StatusResponse
 from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX
 from idunno.sdfs.client.file_client import source_of
@@ -25,6 +27,11 @@ MBIT: Final = 125_000
 LONG_S: Final = 900.0
 SAID_S: Final = 12.0
 """A put says for whom it waits after 10 s without progress, at its next look."""
+
+
+def combinations(*values: Iterable[Any], smoke: tuple[Any, ...]) -> list[Any]:
+    """All of them as a test's cases, of which the default run has one."""
+    return [pytest.param(*one, marks=[pytest.mark.smoke] if one == smoke else []) for one in itertools.product(*values)]
 
 
 class Site:

@@ -7,9 +7,10 @@ import pytest
 
 from tests.simulation import clients
 from tests.simulation.joining import grow
-from tests.simulation.links.support import BLOCK, MBIT, Site
+from tests.simulation.links.support import BLOCK, MBIT, Site, combinations
 from tests.simulation.scenarios.support import node_of
 
+pytestmark = pytest.mark.sampled_in_ci
 SLACK = 1.25
 
 
@@ -32,8 +33,10 @@ async def assert_in_time(site, transfers, size, mbit):
     return results
 
 
-@pytest.mark.parametrize("place", ["entry", "middle", "last", "leader", "client"])
-@pytest.mark.parametrize(("mbit", "puts"), [(2, 1), (2, 4), (5, 1), (5, 4), (20, 1), (20, 4)])
+@pytest.mark.parametrize(
+    ("mbit", "puts", "place"),
+    combinations([2, 5, 20], [1, 4], ["entry", "middle", "last", "leader", "client"], smoke=(5, 1, "last")),
+)
 def test_puts_take_the_time_of_the_link(mbit, puts, place):
     async def story(site):
         slow, (entry, *chain) = arrange(site, "entry" if place == "client" else place)

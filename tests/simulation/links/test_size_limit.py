@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 from idunno.base.errors import IdunnoError
-from tests.simulation.links.support import SAID_S, Site
+from tests.simulation.links.support import SAID_S, Site, combinations
 from tests.simulation.scenarios.support import lead, node_of
 
 FIRST_S, NEXT_S, NAMED_S = 30, 3, 60
@@ -39,11 +39,23 @@ async def assert_calm(site, seconds=60):
 async def assert_recovery(site, client):
     site.links.packet_bytes_max.clear()
     since = site.now
-    while not (status := await site.status(await site.world.has_leader())).healthy or status.copies_missing:
-        assert site.now - since < 120, status.why
+    while True:
         await asyncio.sleep(2)
+        status = await site.status(leader := await site.world.has_leader())
+        if not (await named(site, leader) or status.degraded or status.copies_missing):
+            break
+        assert site.now - since < 120, status.why
+    assert status.healthy or len(site.world.machines) == 2  # two nodes have only one voter
     response = await site.put(client, site.content(SIZE), timeout_s=NEXT_S)
     assert (response.copies, response.degraded) == (min(4, len(site.world.machines)), False)
+
+
+async def assert_job_is_quick(site, client):
+    """One task on the bad node would hold it up for longer."""
+    began = site.now
+    await client.inside(partial(client.run_job, "model", 2_000, 200))
+    assert [job.info.state for job in site.cluster.promises.jobs.values()] == ["success"]
+    assert site.now - began < 20
 
 
 async def assert_puts_go_on(site, client, chain=None):
@@ -57,8 +69,11 @@ async def assert_puts_go_on(site, client, chain=None):
             await asyncio.sleep(since + FIRST_S - site.now)
 
 
-@pytest.mark.parametrize("place", ["entry", "middle", "last", "leader", "leader and entry"])
-@pytest.mark.parametrize("nodes", [3, 5, 7])
+@pytest.mark.sampled_in_ci
+@pytest.mark.parametrize(
+    ("nodes", "place"),
+    combinations([3, 5, 7], ["entry", "middle", "last", "leader", "leader and entry"], smoke=(3, "leader")),
+)
 def test_writes_go_on_without_the_node_and_repair_follows(nodes, place):
     async def story(site):
         bad = site.leader if "leader" in place else site.followers[0]
@@ -78,6 +93,7 @@ def test_writes_go_on_without_the_node_and_repair_follows(nodes, place):
     Site(f"{place} of {nodes}", nodes).run(story)
 
 
+@pytest.mark.sampled_in_ci
 @pytest.mark.parametrize("who", ["leader", "follower"])
 @pytest.mark.parametrize("how", ["in", "out", "no handshake"])
 def test_one_direction_or_a_lower_limit_is_handled_alike(how, who):
@@ -97,6 +113,7 @@ def test_one_direction_or_a_lower_limit_is_handled_alike(how, who):
     Site(f"{how} {who}", 3).run(story)
 
 
+@pytest.mark.sampled_in_ci
 @pytest.mark.parametrize("who", ["leader", "follower", "last follower"])
 @pytest.mark.parametrize("nodes", [2, 3, 7])
 def test_status_names_the_node_without_any_traffic(nodes, who):
@@ -113,6 +130,7 @@ def test_status_names_the_node_without_any_traffic(nodes, who):
     Site(f"idle {who} of {nodes}", nodes).run(story)
 
 
+@pytest.mark.sampled_in_ci
 @pytest.mark.parametrize("traffic", [True, False])
 @pytest.mark.parametrize(("nodes", "a", "b"), [(3, 0, 1), (3, 0, 2), (3, 1, 2), (5, 0, 2), (5, 1, 3), (5, 2, 4)])
 def test_one_bad_pair_costs_one_of_its_nodes(nodes, a, b, traffic):
@@ -176,20 +194,25 @@ def test_a_bad_link_and_a_dead_node_leave_no_single_replica(first):
     Site(f"{first} first", 3).run(story)
 
 
+@pytest.mark.sampled_in_ci
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_a_new_leader_does_not_take_the_node_back(nodes):
     async def story(site):
         bad, successor = site.followers[:2]
+        client = site.client(successor)
+        assert await client.inside(partial(client.deploy, "model"))
         site.limit(site.around(bad))
         await asyncio.sleep(FIRST_S)
         failed = node_of(successor).machine.roster.node(bad.id)
         await lead(site.world, successor)
-        await asyncio.sleep(20)
+        await asyncio.sleep(10)
+        await assert_job_is_quick(site, client)
         assert (failed.presence, node_of(successor).machine.roster.node(bad.id)) == ("failed", failed)
 
     Site(f"new leader of {nodes}", nodes).run(story)
 
 
+@pytest.mark.sampled_in_ci
 @pytest.mark.parametrize("fault", ["freezes", "is cut off"])
 def test_a_node_that_is_silent_altogether_has_no_bad_link(fault):
     async def story(site):
@@ -221,6 +244,7 @@ def test_a_client_whose_own_link_is_bad_gets_no_node_blamed():
     Site("bad client", 3).run(story)
 
 
+@pytest.mark.sampled_in_ci
 @pytest.mark.parametrize("who", ["leader", "follower"])
 def test_a_job_and_a_get_go_on(who):
     async def story(site):
@@ -233,8 +257,6 @@ def test_a_job_and_a_get_go_on(who):
         assert await site.get(client, "file") == content
         assert site.now - since < FIRST_S
         await asyncio.sleep(since + FIRST_S - site.now)
-        await client.inside(partial(client.run_job, "model", 2_000, 200))
-        assert [job.info.state for job in site.cluster.promises.jobs.values()] == ["success"]
-        assert site.now - since < 2 * FIRST_S
+        await assert_job_is_quick(site, client)
 
     Site(f"job {who}", 3).run(story)

@@ -1,6 +1,7 @@
 """Patience with slow links must not become patience with what has stopped."""
 
 import asyncio
+import contextlib
 from functools import partial
 
 import pytest
@@ -10,6 +11,7 @@ from idunno.sdfs.core.api import BEGIN, WRITE_BLOCK, Begin, WriteBlock
 from idunno.sdfs.core.config import SdfsConfig
 from tests.simulation.links.support import BLOCK, LONG_S, SAID_S, Site
 
+pytestmark = pytest.mark.sampled_in_ci
 CONFIG = SdfsConfig()
 
 
@@ -30,13 +32,12 @@ def test_a_stalled_node_is_replaced_by_a_spare_at_once(fault, place):
     Site(f"{fault} {place}", 5).run(story)
 
 
-@pytest.mark.parametrize("mbit", [100])
-def test_a_hung_write_is_given_up_beside_busy_streams(mbit):
+def test_a_hung_write_is_given_up_beside_busy_streams():
     """One block hangs on the disk, while others keep the same connection full."""
 
     async def story(site):
         bad, client = site.followers[0], site.client(site.leader)
-        site.narrow(bad, mbit, depth_s=0.002)
+        site.narrow(bad, 100, depth_s=0.002)
         hang_blocks(bad, once=True)
         began = site.now
         hung = asyncio.ensure_future(site.put(client, site.content(BLOCK)))
@@ -49,7 +50,7 @@ def test_a_hung_write_is_given_up_beside_busy_streams(mbit):
         await asyncio.gather(keep_busy(), keep_busy(), hung)
         assert site.store_warnings[0][0] - began < CONFIG.stall_s + 1.5
 
-    Site(f"busy {mbit}", 2).run(story)
+    Site("busy", 2).run(story)
 
 
 @pytest.mark.parametrize("place", [0, 1, 2])
@@ -87,11 +88,13 @@ async def trickle(client, every_s):
     async with client.session.open(WRITE_BLOCK, request, timeout_s=LONG_S) as stream:
         while True:
             await stream.send(b"x")
-            await asyncio.sleep(every_s)
+            with contextlib.suppress(TimeoutError):  # the time for the next byte
+                async with asyncio.timeout(every_s):
+                    await stream.response()
 
 
 @pytest.mark.parametrize("nodes", [1, 2])
-@pytest.mark.parametrize(("every_s", "busy"), [(0.3, False), (5, False), (0.3, True), (5, True)])
+@pytest.mark.parametrize(("every_s", "busy"), [(0.3, False), (5, False), (0.3, True), (LONG_S, True)])
 def test_a_client_that_sends_a_byte_now_and_then_loses_its_place(every_s, busy, nodes):
     async def story(site):
         client, began = site.client(site.leader), site.now
