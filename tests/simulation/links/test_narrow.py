@@ -42,8 +42,10 @@ def test_puts_take_the_time_of_the_link(mbit, puts, place):
         slow, (entry, *chain) = arrange(site, "entry" if place == "client" else place)
         client = site.client(entry)
         site.narrow(client if place == "client" else slow, mbit)
-        transfers = [site.put(client, site.content(3 * BLOCK), chain=chain) for _ in range(puts)]
-        for response in await assert_in_time(site, transfers, puts * 3 * BLOCK, mbit):
+        # Twelve blocks exceed an entry node's places. They cost much, so only one rate has them.
+        size = (3 if puts == 1 or mbit == 2 else 1) * BLOCK
+        transfers = [site.put(client, site.content(size), chain=chain) for _ in range(puts)]
+        for response in await assert_in_time(site, transfers, puts * size, mbit):
             assert (response.copies, response.degraded) == (3, False)
 
     Site(f"puts {mbit} {puts} {place}", 3).run(story)
