@@ -126,6 +126,10 @@ def test_status_names_the_node_without_any_traffic(nodes, who):
         await asyncio.sleep(10)
         await assert_calm(site)
         assert site.ever_failed <= {bad.name}
+        if nodes == 3:  # one peer alone would suggest a bad pair
+            leader = await site.world.has_leader()
+            (title,) = (one.title for one in (await site.status(leader)).attention if "link" in one.kind)
+            assert all(machine.name in title for machine in site.world.machines)
 
     Site(f"idle {who} of {nodes}", nodes).run(story)
 

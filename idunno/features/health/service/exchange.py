@@ -116,7 +116,8 @@ class HealthExchange:
         if drift is not None and not self.is_complete:
             drift.reset()  # another leader has measured since
         reports, _ = await ask_all(boots, lambda node: self._ask(node, boots[node]))
-        reports[self._node.driver.me] = self._own.current()
+        # The leader's entries win, because another node knows only its own broken links.
+        reports = {self._node.driver.me: self._own.current(), **reports}
         silent = {one.name for one in members if one.node not in reports and one.state != "left"}
         found = [entry for report in reports.values() for entry in report.problems]
         found += [entry for entry in self._listed if entry.node in silent]
