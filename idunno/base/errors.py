@@ -119,6 +119,7 @@ WHEN_MANY_OPEN: Final = "allow more open files (`ulimit -n`, or LimitNOFILE= for
 """The last step when a process may open no more files."""
 WHEN_NO_PORT: Final = "set `listen` in node.toml to an address of this machine and a free port"
 """The last step of a node that cannot listen where it was told to."""
+WHEN_AWAY: Final = "`idunno status` says why nodes are away"
 WHEN_CUT_OFF: Final = "`idunno doctor` tests the links, and names the remedy"
 """The next step when a link between nodes carries no data."""
 

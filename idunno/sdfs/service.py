@@ -60,7 +60,7 @@ from idunno.sdfs.core.api import (
 from idunno.sdfs.core.block_id import block_id, check_block_id
 from idunno.sdfs.core.config import FILE_BLOCKS_MAX, SdfsConfig
 from idunno.sdfs.core.messages import Inventory
-from idunno.sdfs.core.write_quorum import check_reachable, put_response, quorum
+from idunno.sdfs.core.write_quorum import check_acknowledged, check_reachable, put_response, quorum
 from idunno.sdfs.leader.leader import Leading
 from idunno.sdfs.node.attestation import Witness
 from idunno.sdfs.node.block_finder import Where
@@ -329,6 +329,7 @@ class FileService:
         )
         assert isinstance(done, PutDone)
         roster = self._coordinator.machine.roster
+        check_acknowledged(roster, request.name, copies, request.write_quorum)
         # Every node gets the log entry, and `copies` of them have synced it by now. Raft does not
         # say which ones, so the response names nodes that are present, this one first.
         present = [n for n in roster.nodes() if n.presence == "present"]

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from idunno.base.errors import Exhausted, InvalidArgument
+from idunno.base.errors import WHEN_AWAY, Exhausted, InvalidArgument, Unconfirmed
 from idunno.coordinator.state_machine.schema.records import COPIES_WANTED
 from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.sdfs.core.api import PutResponse
@@ -32,12 +32,21 @@ def quorum(roster: Roster, write_quorum: int | None = None, *, full: int = 0) ->
 def check_reachable(roster: Roster, needed: int) -> None:
     """Raises Exhausted when fewer nodes are present than copies are needed."""
     if needed > roster.present:
-        away = ", ".join(f"{n.name} ({n.presence})" for n in roster.nodes() if n.presence != "present")
         raise Exhausted(
             f"{needed} copies are needed, but only {roster.present} of {len(roster.nodes())} "
-            f"nodes are present; away: {away or 'none'}; wait for them, add nodes, or give a "
-            "lower write quorum"
+            f"nodes are present; away: {_away(roster)}; {WHEN_AWAY}; wait for them, add nodes, "
+            "or give a lower write quorum"
         )
+
+
+def check_acknowledged(roster: Roster, name: str, copies: int, write_quorum: int | None) -> None:
+    """Raises Unconfirmed if nodes failed while a small file was in the log, and left too few."""
+    if copies < (least := write_quorum or min(2, roster.size)):
+        raise Unconfirmed(f"{name} has only {copies} of {least} copies; away: {_away(roster)}; {WHEN_AWAY}")
+
+
+def _away(roster: Roster) -> str:
+    return ", ".join(f"{n.name} ({n.presence})" for n in roster.nodes() if n.presence != "present") or "none"
 
 
 def put_response(

@@ -16,6 +16,7 @@ from typing import Final
 
 from idunno.base import tasks
 from idunno.base.errors import (
+    WHEN_AWAY,
     WHEN_CUT_OFF,
     WHEN_FULL,
     WHEN_LOST,
@@ -253,13 +254,15 @@ class Leading:
         placed = place(call.request.put, reachable, config=self._config, size=size, entry=call.request.entry)
         left_out = [f"{name}: {why}" for name, why in sorted((placed.left_out | cut_off).items())]
         full = sum(c.presence == "present" and c.name in placed.left_out | cut_off for c in candidates)
+        lacks_only_absent = bool(left_out) and not full
+        next_step = WHEN_CUT_OFF if cut_off else WHEN_AWAY if lacks_only_absent else ""
         return PlaceResponse(
             quorum(roster, full=full),
             [Replica(c.node, c.name) for c in placed.replicas],
             [Replica(c.node, c.name) for c in placed.spares],
             locator.term,
             left_out[:LEFT_OUT_TOLD_MAX],
-            WHEN_CUT_OFF if cut_off else "",
+            next_step,
         )
 
     async def locate(self, call: Call[Locate]) -> LocateResponse:

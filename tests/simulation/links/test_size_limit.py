@@ -6,7 +6,8 @@ from functools import partial
 
 import pytest
 
-from idunno.base.errors import IdunnoError
+from idunno.base.errors import IdunnoError, Unconfirmed
+from idunno.sdfs.core.api import PUT_SMALL, PutSmallFile
 from tests.simulation.links.support import SAID_S, Site, combinations
 from tests.simulation.scenarios.support import lead, node_of
 
@@ -233,6 +234,16 @@ def test_a_node_that_is_silent_altogether_has_no_bad_link(fault):
                 assert await named(site, other) == set()
 
     Site(f"a node {fault}", 3).run(story)
+
+
+def test_a_small_file_whose_entry_is_stuck_is_not_acknowledged_by_the_leader_alone():
+    async def story(site):
+        site.limit(site.around(site.followers[0]))
+        request, call = PutSmallFile("p", "small"), site.leader.node.local.call
+        with pytest.raises(Unconfirmed):
+            await site.world.inside(site.leader.name, partial(call, PUT_SMALL, request, body=bytes(4000), timeout_s=60))
+
+    Site("small on two", 2).run(story)
 
 
 def test_a_client_whose_own_link_is_bad_gets_no_node_blamed():
