@@ -35,8 +35,6 @@ RESEND_S: Final = 0.8
 RESEND_MAX_S: Final = 1.5
 ROUNDS: Final = 2
 """So often a full-size packet must be lost, and so often a long round trip is measured again."""
-TRIAL_S: Final = 20.0
-"""The time to allow for `try_link` or `find_mtu`. Each takes 3 s on a short link with a fault."""
 OPTION_BYTES_MAX: Final = 40
 NOT_TLS: Final = bytes(16)
 TCP_INFO_RTT_US: Final = struct.Struct("68xI")

@@ -47,7 +47,6 @@ from idunno.client.connection.locate import (
 )
 from idunno.client.connection.session import Dial, Link
 from idunno.coordinator.api import ENROLL, HELLO, MEMBERS, Enroll, EnrollResponse, Hello, Members
-from idunno.network.narrow import connect_narrow
 from idunno.wire.attempts import Attempts
 from idunno.wire.connection import mtu_probing_s
 from idunno.wire.rpc import connect_tcp, connect_unix
@@ -77,6 +76,8 @@ def dialer(place: Place, *, narrow: bool = False) -> Dial:
             context = client_context(str(login / "client.pem"), str(login / "client.key"), ca_pem)
         try:
             if narrow:
+                from idunno.network.narrow import connect_narrow
+
                 return await connect_narrow(endpoint.host, endpoint.port, context, timeout_s=timeout_s)
             return await connect_tcp(endpoint.host, endpoint.port, context, timeout_s=timeout_s + mtu_probing_s())
         except Unauthenticated as error:

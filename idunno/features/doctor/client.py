@@ -6,10 +6,8 @@ from idunno.client import compat
 from idunno.client.connection.base import REQUEST_S, Base
 from idunno.features.doctor.api import CHECK, CHECK_CONTAINERS, Check, CheckContainers, Finding
 from idunno.features.doctor.core.locations import of_locations
-from idunno.features.doctor.core.packets import loses_packets
 from idunno.features.gpus.api import CHECK_GPUS, CheckGpus
 from idunno.features.locations.api import CHECK_LOCATIONS, CHECK_S
-from idunno.network.packets import TRIAL_S
 from idunno.scheduler.api.containers import TRIALS_S
 from idunno.wire.calls import Empty
 
@@ -20,6 +18,9 @@ class Doctor(Base):
 
         >>> [row.next for row in await cluster.check() if row.level != "ok"]
         """
+        from idunno.features.doctor.core.packets import loses_packets
+        from idunno.network.trials import TRIAL_S
+
         response = await self._call(CHECK, Check(wait_s=TRIAL_S), self._deadline(TRIAL_S + REQUEST_S))
         if loses_packets(response.findings):  # the other checks would time out on that link
             text = "locations, GPUs and containers were not checked"

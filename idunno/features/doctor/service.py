@@ -32,8 +32,8 @@ from idunno.gateway.control.messages import Invitation
 from idunno.membership.core.messages import MemberView
 from idunno.membership.detector import split_address
 from idunno.network.narrow import connect_narrow
-from idunno.network.packets import TRIAL_S, find_mtu, try_link
-from idunno.network.trials import Trial
+from idunno.network.packets import find_mtu, try_link
+from idunno.network.trials import TRIAL_S, Trial
 from idunno.node.system.bind_host import is_loopback
 from idunno.node.system.context import NodeContext
 from idunno.wire.calls import A, Call, Caller, Method, Q, Role

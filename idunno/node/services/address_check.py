@@ -21,8 +21,8 @@ from idunno.base.errors import InvalidArgument, Unauthenticated, Unavailable
 from idunno.base.os_errors import reason
 from idunno.coordinator.messages import CHECK_ADDRESS, CheckAddress, CheckAddressResponse
 from idunno.coordinator.state_machine.schema.records import TokenRecord
-from idunno.network.packets import TRIAL_S, measure_link
-from idunno.network.trials import PROBING_IS_SLOW, WHEN_FAR, Trial, remedies, too_far
+from idunno.network.packets import measure_link
+from idunno.network.trials import PROBING_IS_SLOW, TRIAL_S, WHEN_FAR, Trial, remedies, too_far
 from idunno.node.directory.config import parse_address
 from idunno.node.system.bind_host import bind_host
 from idunno.wire.calls import Call, Caller, Registrar, Role
