@@ -5,6 +5,7 @@
 #         that is asked and answered around it is the shipped code: HELLO, the token, the call back
 #         to the newcomer's address, ENROLL, the roster.
 # Rule 2: nothing here is drawn by chance, so that a world is still its seed.
+# Rule 3: what would use the real machine's sockets, or read its settings, has a stand-in too.
 from __future__ import annotations
 
 import asyncio
@@ -16,12 +17,14 @@ from types import SimpleNamespace, TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
 from idunno.coordinator import enrolment
-from idunno.gateway.channels import dial, inbound
+from idunno.gateway.channels import dial, inbound, outbound
 from idunno.node.admin import init_and_join
 from idunno.node.admin.init_and_join import Newcomer
 from idunno.node.members import cluster_keys
-from idunno.wire import certificates
+from idunno.node.services import address_check
+from idunno.wire import certificates, peers
 from idunno.wire.calls import Role
+from idunno.wire.rpc import connect_tcp
 
 if TYPE_CHECKING:
     from tests.simulation.world import World
@@ -41,6 +44,10 @@ def _own_certificate() -> bytes:
     return bytes(loop.host.certificate)
 
 
+async def _not_measured(host: str, port: int) -> None:
+    """The test of a link needs the kernel's sockets."""
+
+
 class Signatures:
     """While entered, the product signs and checks with the stand-ins."""
 
@@ -58,6 +65,11 @@ class Signatures:
             (cluster_keys, "is_key_of", lambda ca_pem, key_pem: (ca_pem, key_pem) == (CA, CA_KEY)),
             (init_and_join, "client_context", lambda *_: tls),
             (init_and_join, "_begun", self._begun),
+            (init_and_join, "connect_narrow", connect_tcp),
+            (init_and_join, "measure_link", _not_measured),
+            (address_check, "measure_link", _not_measured),
+            (peers, "mtu_probing_s", lambda: 0.0),
+            (outbound, "mtu_probing_s", lambda: 0.0),
             (inbound, "own_context", lambda: (tls, certificates.fingerprint(_own_certificate()))),
             (dial, "client_context", lambda *_: tls),
         )
