@@ -223,7 +223,7 @@ class Caller(Protocol):
 
     def notify(self, method: Method[Q, Empty], request: Q | msgspec.Raw, body: Buffer = b"") -> bool:
         """Send without a response, now or never. Returns False if there is no connection yet (one
-        is begun) or it is full.
+        is begun) or it is full. A large one that is still on its way is not sent a second time.
 
         A request that goes to several nodes may be encoded once (codec.encode) and passed as
         Raw."""

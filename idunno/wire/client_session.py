@@ -37,6 +37,9 @@ CALLS_MAX: Final = 1024
 NOTIFY_BYTES_MAX: Final = 4 * 1024 * 1024
 """Notifications are refused while this much is unsent. That is 32 ms at 1 Gbit/s; after that they
 would be stale anyway."""
+TRACKED_BYTES: Final = 128 * 1024
+"""A notification of this size is not sent again while it is still on its way. A leader repeats the
+pieces of a snapshot after a second, which would fill a slow link with copies."""
 NAME_MAX: Final = 80  # characters of the other side's name that messages show
 _REQUESTS: Final = 2**32
 
@@ -122,7 +125,11 @@ class Connection:
         if link is None or self.closed or link.buffered() > NOTIFY_BYTES_MAX:
             return False
         header = encode_request(method.name, 0, request)
-        link.send(Kind.NOTIFY, self._next_number(), header, framed(method.name, header, body))
+        if len(header) < TRACKED_BYTES or body or link.traffic is None:
+            link.send(Kind.NOTIFY, self._next_number(), header, framed(method.name, header, body))
+        elif not link.traffic.is_under_way(hash(header)):
+            link.send(Kind.NOTIFY, self._next_number(), header, framed(method.name, header, body))
+            link.traffic.track(hash(header))
         return True
 
     async def close(self) -> None:

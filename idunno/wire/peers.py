@@ -114,8 +114,8 @@ class PeerPool:
             line.replace(kept)
 
     def mtu_probing_s(self) -> float:
-        """The extra time to allow for a new connection. A simulated one has no TLS."""
-        return 0.0 if self._ssl_context() is None else mtu_probing_s()
+        """The extra time to allow for a new connection."""
+        return mtu_probing_s()
 
     def bulk_moved_s(self, node: NodeId) -> float:
         """The loop time when bulk data last moved on the connection to this node."""

@@ -37,6 +37,9 @@ class Traffic:
         self._uncounted_bytes = 0
         self._receipt_s = -math.inf
         self._echo_s: float | None = None  # when the echo that is under way was begun
+        # The hashes of the tracked messages that may be on their way, before and after that echo.
+        self._before_echo: set[int] = set()
+        self._after_echo: set[int] = set()
 
     def received(self, count: int) -> None:
         self._uncounted_bytes += count
@@ -55,18 +58,34 @@ class Traffic:
         elif header == ECHO:
             self._send_in_turn(ECHO_REPLY)
         elif header == ECHO_REPLY:
-            self._echo_s = None
+            self._echo_s, self._before_echo = None, set()
+            if self._after_echo:
+                self._begin_echo()
+
+    def track(self, message: int) -> None:
+        """Remember the hash of a message that was just sent, until it has arrived."""
+        if self.has_echoes:
+            self._after_echo.add(message)
+            self._begin_echo()
+
+    def is_under_way(self, message: int) -> bool:
+        return message in self._before_echo or message in self._after_echo
 
     def has_moving_queue(self) -> bool:
         """Whether an echo is held up by data that moves. Sends one if none is under way."""
         if not self.has_echoes:
             return False
-        now_s = self._now_s()
-        if self._echo_s is None:
-            self._echo_s = now_s
-            self._send_in_turn(ECHO)
+        echo_s, now_s = self._begin_echo(), self._now_s()
         is_moving = now_s - self.moved_s < STILL_S or not self.is_reading
-        return is_moving and now_s - self._echo_s >= CHECK_S / 2
+        return is_moving and now_s - echo_s >= CHECK_S / 2
+
+    def _begin_echo(self) -> float:
+        """Returns when the echo was begun, which is earlier if one is under way."""
+        if self._echo_s is None:
+            self._echo_s = self._now_s()
+            self._before_echo, self._after_echo = self._after_echo, set()
+            self._send_in_turn(ECHO)
+        return self._echo_s
 
 
 class StallTimeout:

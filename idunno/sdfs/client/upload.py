@@ -54,7 +54,7 @@ before 0.8.0 count all time towards that."""
 QUIET_S: Final = 10.0
 """When no block was stored for so long, the user is told why."""
 CAUSES: Final = {
-    "next": "node {} receives its copy slowly or not at all",
+    "next": "the copy to node {} is slow or has stalled",
     "slot": "node {} is busy with other uploads",
     "sender": "the data reaches node {} slowly or not at all",
     "disk": "the disk of node {} is slow",

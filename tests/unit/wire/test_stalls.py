@@ -6,9 +6,10 @@ import itertools
 import pytest
 
 from idunno.wire.calls import BODY_BYTES_MAX, Empty, Method, Role
+from idunno.wire.client_session import TRACKED_BYTES
 from idunno.wire.rpc import connect_unix
 from idunno.wire.stalls import ECHO, ECHO_REPLY, MOVED_BYTES, RECEIPT, StallTimeout, Traffic
-from tests.unit.wire.support import LOOPS, serving_unix, until
+from tests.unit.wire.support import LOOPS, TOLD, WHO, Text, serving_unix, until
 
 LIMIT_S = 3.0
 
@@ -87,3 +88,17 @@ async def test_streams_that_wait_for_a_connection_send_one_item_each_in_turn(loo
         link.resume_writing()
         await senders
     assert all(first != second for first, second in itertools.pairwise(arrivals[:6]))
+
+
+@pytest.mark.parametrize("loop", LOOPS)
+async def test_a_large_notification_is_repeated_only_after_it_has_arrived(loop):
+    first, second = (Text(letter * TRACKED_BYTES) for letter in "ab")
+    async with serving_unix() as (path, _, story), await connect_unix(path, 5) as connection:
+        for request in (first, first, second, first, second, Text("small"), Text("small")):
+            assert connection.notify(TOLD, request)
+        await until(lambda: story.told.count("small") == 2)
+        assert [text[0] for text in story.told] == ["a", "b", "s", "s"]
+        for _ in range(2):  # each echo returns within a call
+            await connection.call(WHO, Empty(), timeout_s=5)
+        connection.notify(TOLD, second)
+        await until(lambda: story.told[-1] == second.text)
