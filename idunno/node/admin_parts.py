@@ -6,7 +6,8 @@ from functools import partial
 
 from idunno.features.audit.service import AuditService
 from idunno.features.dashboard.service.service import DashboardService
-from idunno.features.doctor.service import DoctorService, connect_to_peer
+from idunno.features.doctor.service.check import ClusterCheck, connect_to_peer
+from idunno.features.doctor.service.steps import CheckSteps
 from idunno.features.domain.service.handlers import DomainService
 from idunno.features.domain.service.hosts import DomainHosts
 from idunno.features.domain.service.listeners import ListenerSurvey
@@ -138,11 +139,15 @@ class AdminParts(Parts):
             requests=None if self.serving is None else self.serving.stats.requests,
         )
         if (examine := platform.examine) is not None:
-            self.membership.overhear = DoctorService(
+            ClusterCheck(
                 self.context,
                 connect=lambda node, timeout_s: connect_to_peer(
                     self.peers.endpoint(node), platform.client_tls, timeout_s
                 ),
+                has_gateway=self.serving is not None,
+            )
+            self.membership.overhear = CheckSteps(
+                self.context,
                 examine=lambda: platform.offload(examine),
                 probe_http=None if self.serving is None else self.serving.probe,
                 invite=None if self.serving is None else self.serving.invitations.for_check,

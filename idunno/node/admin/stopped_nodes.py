@@ -12,7 +12,7 @@ from idunno.base.installing.units import start_command
 from idunno.coordinator.api import MemberAddress
 from idunno.features.doctor.api import Finding
 from idunno.features.doctor.core.findings import Facts, of_machines
-from idunno.features.doctor.service import why_no_tcp
+from idunno.features.doctor.service.steps import why_no_tcp
 from idunno.node.admin.background import last_output
 from idunno.node.admin.up_and_down import port_problem
 from idunno.node.admin.up_directory import existing_nodes

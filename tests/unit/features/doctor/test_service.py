@@ -3,8 +3,9 @@ from types import SimpleNamespace
 
 from idunno.base.errors import Unavailable
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.features.doctor import service as checkup
 from idunno.features.doctor.api import CHECK
+from idunno.features.doctor.service import steps
+from idunno.features.doctor.service.check import ClusterCheck
 from idunno.membership.core.messages import MemberView
 from idunno.network.trials import Trial
 from tests.support.fake_cluster import node_context
@@ -33,7 +34,7 @@ async def test_a_datagram_that_is_lost_in_one_direction_and_a_dead_node(monkeypa
     async def send_datagrams(address, datagram):
         if address == "b:7400":
             nodes["b"].on_datagram(datagram)
-        nodes["a"].on_datagram(b"?" * checkup.NONCE_BYTES + b"b")
+        nodes["a"].on_datagram(b"?" * steps.NONCE_BYTES + b"b")
 
     async def connect(node, timeout_s):
         raise Unavailable("no new connection")
@@ -41,25 +42,21 @@ async def test_a_datagram_that_is_lost_in_one_direction_and_a_dead_node(monkeypa
     async def try_link(host, port):
         return None if host == "dead" else Trial(1.0)
 
-    monkeypatch.setattr(checkup, "try_link", try_link)
-    monkeypatch.setattr(checkup, "why_no_tcp", why_no_tcp)
-    monkeypatch.setattr(checkup, "_send_datagrams", send_datagrams)
+    monkeypatch.setattr(steps, "try_link", try_link)
+    monkeypatch.setattr(steps, "why_no_tcp", why_no_tcp)
+    monkeypatch.setattr(steps, "_send_datagrams", send_datagrams)
     for name in "ab":
-        nodes[name] = checkup.DoctorService(
-            node_context(
-                id=name,
-                server=SimpleNamespace(
-                    register=lambda method, it, name=name: handlers.update({(name, method.name): it})
-                ),
-                peers=SimpleNamespace(to=to),
-                members=lambda: members,
-                machine=ClusterStateMachine(),
-                wall_ms=lambda: 0,
-                random_bytes=bytes,
-            ),
-            connect=connect,
-            examine=examine,
+        node = node_context(
+            id=name,
+            server=SimpleNamespace(register=lambda method, it, name=name: handlers.update({(name, method.name): it})),
+            peers=SimpleNamespace(to=to),
+            members=lambda: members,
+            machine=ClusterStateMachine(),
+            wall_ms=lambda: 0,
+            random_bytes=bytes,
         )
+        ClusterCheck(node, connect=connect, has_gateway=False)
+        nodes[name] = steps.CheckSteps(node, examine=examine)
     answer = await handlers["a", CHECK.name](None)
     assert [(one.node, one.text) for one in faults(answer.findings)] == [
         ("dead", "no node reaches it at dead:7400: Connection refused"),
