@@ -15,7 +15,8 @@ PROBING_IS_SLOW: Final = "MTU probing works around that, but delays each new con
 """The handshake has a large packet in each direction, and probing acts after 3 to 7 s."""
 WHEN_FAR: Final = "use a faster link, or keep all nodes in one region; see `idunno docs nodes`"
 TRIAL_S: Final = 20.0
-"""The time to allow for `try_link` or `find_mtu`. Each takes 3 s on a short link with a fault."""
+"""The time to allow for a test of links. `try_link` and `find_mtu` each take 3 s on a short link
+with a fault."""
 SIZES_AT_ONCE: Final = 11
 """Three rounds find the MTU of an Ethernet link to the byte."""
 

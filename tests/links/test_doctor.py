@@ -71,9 +71,10 @@ def test_a_slow_lossy_or_long_link_is_no_fault_of_the_mtu(network: Network) -> N
     assert (warning["check"], warning["level"], warning["node"]) == ("round trips", "warning", "c")
 
     c.set_link(narrow(2))
-    put = a.start("put", network.random_file("file", 20_000_000), "file")
-    assert [one["level"] for one in findings(b, "ok") if one["check"] == "packets"] == ["ok"]
-    assert put.poll() is None
+    puts = [a.start("put", network.random_file(name, 20_000_000), name) for name in "xyz"]
+    for machine in (a, b, c):
+        assert findings(machine, "problem") == []
+    assert [put.poll() for put in puts] == [None] * 3
 
 
 def test_join_ends_with_the_mtu_and_leaves_nothing_behind(network: Network) -> None:

@@ -49,7 +49,7 @@ REACH_S: Final = 5.0
 """For a new connection to a node, with its handshake."""
 REACH_FAILED_S: Final = 1.5
 """The same for a node that counts as failed."""
-STEP_S: Final = 10.0
+EXAMINE_S: Final = 10.0
 
 
 async def connect_to_peer(endpoint: Endpoint, tls: SSLContext | None, timeout_s: float) -> Connection:
@@ -66,7 +66,7 @@ async def _call_all(
     nodes: Iterable[NodeId],
     method: Method[Q, A],
     request: Q,
-    timeout_s: float = STEP_S,
+    timeout_s: float,
 ) -> tuple[dict[NodeId, A], dict[NodeId, IdunnoError]]:
     return await ask_all(nodes, lambda node: callers[node].call(method, request, timeout_s=timeout_s))
 
@@ -91,7 +91,7 @@ class ClusterCheck:
         if not self._has_gateway or len(examined) < 2:
             return []
         invitations = {node: one.gateway for node, one in examined.items() if one.gateway != Invitation()}
-        tried, _ = await _call_all(callers, invitations, TRY_GATEWAYS, TryGateways(invitations))
+        tried, _ = await _call_all(callers, invitations, TRY_GATEWAYS, TryGateways(invitations), TRIAL_S)
         links = [
             GatewayLink(names[source], names[target], invitations[target].is_node_port, error)
             for source, response in tried.items()
@@ -181,8 +181,8 @@ async def _survey(
     callers: Mapping[NodeId, Caller], step: Step
 ) -> tuple[dict[NodeId, Tried], dict[NodeId, Examined], dict[NodeId, IdunnoError]]:
     """The nodes try their links, and then report their machines and the datagrams that came."""
-    tried, not_tried = await _call_all(callers, callers, TRY_LINKS, step)
-    examined, not_examined = await _call_all(callers, tried, EXAMINE, step)
+    tried, not_tried = await _call_all(callers, callers, TRY_LINKS, step, TRIAL_S)
+    examined, not_examined = await _call_all(callers, tried, EXAMINE, step, EXAMINE_S)
     return tried, examined, not_tried | not_examined
 
 

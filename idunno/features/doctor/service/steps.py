@@ -15,7 +15,7 @@ import msgspec
 from idunno.base.errors import Conflict
 from idunno.base.ids import NodeId
 from idunno.base.os_errors import reason
-from idunno.base.tasks import for_each
+from idunno.base.tasks import abandon, for_each
 from idunno.features.doctor.core.findings import Facts
 from idunno.features.doctor.service.messages import (
     EXAMINE,
@@ -50,15 +50,18 @@ CHECKS_MAX: Final = 4
 LINKS_AT_ONCE: Final = 50
 SEARCHES_AT_ONCE: Final = 10
 """A search for an MTU has 13 connections open."""
-CONNECT_S: Final = 2.5
-"""A lost SYN is sent again after 1 s."""
-DATAGRAMS: Final = 3
-DATAGRAM_PAUSE_S: Final = 0.05
+CONNECT_S: Final = 6.0
+ATTEMPTS: Final = 6
+"""Within that time. Beside a transfer that fills a slow link, a new connection may lose packets
+for seconds, since TCP waits longer after each loss."""
+DATAGRAMS: Final = 8
+DATAGRAM_PAUSE_S: Final = 0.08
+"""A full queue drops packets in bursts."""
 
 
 async def why_no_tcp(address: str) -> str:
     """Why no connection to `address` can be opened; "" if one can."""
-    return await _why_not(_dial(address))
+    return await _why_not(lambda: _dial(address))
 
 
 async def _dial(address: str) -> asyncio.Transport:
@@ -66,16 +69,26 @@ async def _dial(address: str) -> asyncio.Transport:
     return transport
 
 
-async def _why_not(connecting: Awaitable[asyncio.Transport]) -> str:
+async def _why_not(connect: Callable[[], Awaitable[asyncio.Transport]]) -> str:
+    """The first attempt that ends decides. While none has, more are begun beside it."""
+
+    async def attempt() -> str:
+        try:
+            (await connect()).close()
+        except OSError as error:
+            return reason(error)
+        return ""
+
+    attempts: list[asyncio.Task[str]] = []
     try:
-        async with asyncio.timeout(CONNECT_S):
-            transport = await connecting
-    except TimeoutError:
+        for _ in range(ATTEMPTS):
+            attempts.append(asyncio.create_task(attempt(), name="test of a connection"))
+            done, _ = await asyncio.wait(attempts, timeout=CONNECT_S / ATTEMPTS, return_when=asyncio.FIRST_COMPLETED)
+            if done:
+                return done.pop().result()
         return f"no response within {CONNECT_S:g} s"
-    except OSError as error:
-        return reason(error)
-    transport.close()
-    return ""
+    finally:
+        await abandon(*attempts)
 
 
 async def _send_datagrams(address: str, datagram: bytes) -> None:
@@ -183,7 +196,9 @@ class CheckSteps:
 
         async def connect(target: MemberView) -> None:
             invitation = invitations[target.node].at(target.address)
-            errors[target.node] = invitation.error or await _why_not(dial_gateway(invitation, asyncio.Protocol()))
+            errors[target.node] = invitation.error or await _why_not(
+                lambda: dial_gateway(invitation, asyncio.Protocol())
+            )
 
         await for_each(targets, connect, LINKS_AT_ONCE)
         return TriedGateways(errors)

@@ -1,4 +1,5 @@
 # `cluster.check` between nodes whose calls stay in this process, and whose links are made up.
+import asyncio
 from types import SimpleNamespace
 
 from idunno.base.errors import Unavailable
@@ -62,3 +63,16 @@ async def test_a_datagram_that_is_lost_in_one_direction_and_a_dead_node(monkeypa
         ("dead", "no node reaches it at dead:7400: Connection refused"),
         ("a", "b cannot reach it at a:7400 over UDP: no datagram arrives"),
     ]
+
+
+async def test_connections_that_starve_on_a_busy_link_are_no_fault_if_another_gets_through(monkeypatch):
+    starving = iter([True] * 3)
+
+    async def dial(address):
+        if next(starving, address == "blocked:7400"):
+            await asyncio.Event().wait()
+        return SimpleNamespace(close=lambda: None)
+
+    monkeypatch.setattr(steps, "_dial", dial)
+    assert await steps.why_no_tcp("busy:7400") == ""
+    assert await steps.why_no_tcp("blocked:7400") != ""
