@@ -25,6 +25,7 @@ from idunno.coordinator.messages import KNOWN_MEMBERS
 from idunno.node.directory.config import parse_address
 from idunno.node.members.known_members import MemberDirectory
 from idunno.wire.calls import Empty, Peers
+from idunno.wire.connection import mtu_probing_s
 from idunno.wire.rpc import connect_tcp
 
 log = logging.getLogger("idunno.node")
@@ -106,7 +107,7 @@ async def ask_seed(seed: str, client_tls: SSLContext | None, known: MemberDirect
     """
     host, port = parse_address(seed)
     try:
-        connection = await connect_tcp(host, port, client_tls, expect=None, timeout_s=SEED_S)
+        connection = await connect_tcp(host, port, client_tls, expect=None, timeout_s=SEED_S + mtu_probing_s())
     except IdunnoError as error:
         log.warning("seed did not respond", extra={"seed": seed, "error": str(error)})
         return False

@@ -20,7 +20,7 @@ from idunno.coordinator import enrolment
 from idunno.gateway.channels import dial, inbound, outbound
 from idunno.node.admin import init_and_join
 from idunno.node.admin.init_and_join import Newcomer
-from idunno.node.members import cluster_keys
+from idunno.node.members import cluster_keys, discovery
 from idunno.node.services import address_check
 from idunno.wire import certificates, peers
 from idunno.wire.calls import Role
@@ -70,6 +70,7 @@ class Signatures:
             (address_check, "measure_link", _not_measured),
             (peers, "mtu_probing_s", lambda: 0.0),
             (outbound, "mtu_probing_s", lambda: 0.0),
+            (discovery, "mtu_probing_s", lambda: 0.0),
             (inbound, "own_context", lambda: (tls, certificates.fingerprint(_own_certificate()))),
             (dial, "client_context", lambda *_: tls),
         )
