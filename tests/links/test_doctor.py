@@ -47,17 +47,51 @@ def test_doctor_names_the_mtu_wherever_it_runs_and_accepts_both_remedies(network
     assert findings(b, "warning", "problem") == []
 
 
-def test_doctor_finds_a_loss_in_one_direction_and_on_the_users_link(network: Network) -> None:
-    a, b, c, client = network.machines
+def test_doctor_finds_a_loss_in_one_direction(network: Network) -> None:
+    a, b, c, _ = network.machines
     network.form_cluster(a, b, c)
-    network.log_in(client, a, "admin")
     for direction in (c.incoming, c.outgoing):
         direction.link = Link(largest_bytes=1000)  # too small for a handshake
         assert_names_mtu(a, "c", 1000)
         direction.link = FAST
 
+
+def test_a_user_behind_such_a_link_can_log_in_and_is_told_the_mtu(network: Network) -> None:
+    a, _, _, client = network.machines
+    network.form_cluster(a)
     client.set_link(Link(largest_bytes=1280))
+    login = client.run("login", a.listen, "--token", a.json("token", "new", "--role", "user")["token"])
+    assert f"`ip link set {INTERFACE} mtu 1280`" in login.stderr
     assert_names_mtu(client, "", 1280)
+
+    client.ip(f"link set {INTERFACE} mtu 1280")
+    assert findings(client, "problem") == []
+    client.run("put", network.random_file("file", 1_000_000), "file")
+
+
+@pytest.mark.parametrize("remedy", ["mtu", "probing"])
+def test_after_a_remedy_the_cluster_is_healthy_and_stores_all_copies(network: Network, remedy: str) -> None:
+    a, b, c, _ = network.machines
+    network.form_cluster(a, b, c)
+    c.set_link(LOSES_LARGE_PACKETS)
+    until(lambda: "node-link" in [one["kind"] for one in a.json("status")["attention"]], "the fault", timeout_s=90)
+    shown = b.run("doctor").stdout
+    assert "MTU is 1420" in shown
+    assert "next: idunno doctor" not in shown
+
+    if remedy == "mtu":
+        c.ip(f"link set {INTERFACE} mtu 1420")
+    else:
+        for machine in (a, b, c):
+            machine.sysctl(PROBING, 1)
+    c.kill_node()
+    c.start_node()
+    c.until_node_listens()
+    a.run("status", "--wait", 90)
+    a.run("put", network.random_file("file", 5_000_000), "file")
+    assert a.blocks() == b.blocks() == c.blocks() != set()
+    others = [one["check"] for one in b.json("doctor")["findings"] if one["level"] != "ok"]
+    assert [check for check in others if check in ABOUT_THE_NETWORK] == ["packets"] * (remedy == "probing")
 
 
 def test_a_slow_lossy_or_long_link_is_no_fault_of_the_mtu(network: Network) -> None:

@@ -7,7 +7,7 @@ from typing import Final
 
 import click
 
-from idunno.base.ids import LOGIN_VARIABLE
+from idunno.base.ids import LOGIN_VARIABLE, parse_address
 from idunno.cli.common import render
 from idunno.cli.common.options import TEXT, Section, command, settings
 from idunno.cli.common.places import home_directory
@@ -31,10 +31,13 @@ def login(address: str, token: str, name: str | None) -> None:
     import asyncio
 
     from idunno.client.connection import dial
-    from idunno.client.connection.locate import default_login
+    from idunno.client.connection.locate import TcpEndpoint, default_login
+    from idunno.features.doctor.client import check_own_link
 
     at_home = home_directory()
     about = asyncio.run(dial.login(address, token, name or _user_name(), at_home, settings().timeout_s or LOGIN_S))
+    for finding in asyncio.run(check_own_link(TcpEndpoint(*parse_address(address), address))):
+        note(f"warning: {finding.text}: {finding.next}")
     document = {"cluster": about.cluster, "name": about.name, "role": about.role, "address": about.address}
 
     def show() -> None:

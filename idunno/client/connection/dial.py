@@ -14,6 +14,8 @@
 # Rule 5: a user who logs in again under the same name shows the same key, and so stays the same
 #         user to the cluster. A key is used again only if the cluster still accepts its
 #         certificate, because a revoked one may have been stolen.
+# Rule 6: a login uses small packets, so that `idunno doctor` can run on a link that loses large
+#         ones.
 from __future__ import annotations
 
 import asyncio
@@ -100,13 +102,14 @@ async def login(address: str, token: str, name: str, at_home: Path, timeout_s: f
     Raises InvalidArgument (a damaged token), Unauthenticated (a token that is another cluster's,
     expired or revoked), Unavailable.
     """
+    from idunno.network.narrow import connect_narrow
     from idunno.wire.certificates import client_context, fingerprint, make_csr, make_key_and_csr
     from idunno.wire.tokens import parse_token
 
     host, port = parse_address(address)
     parsed = parse_token(token)
     check_label("user", name)
-    first = await connect_tcp(host, port, client_context(None, None, None), timeout_s=timeout_s)
+    first = await connect_narrow(host, port, client_context(None, None, None), timeout_s=timeout_s)
     try:
         hello = await first.call(HELLO, Hello(), timeout_s=timeout_s)
     except Unconfirmed as error:  # a read changes nothing
@@ -148,12 +151,13 @@ async def login(address: str, token: str, name: str, at_home: Path, timeout_s: f
 async def _key_in_use(at_home: Path, name: str, ca_pem: bytes, host: str, port: int, timeout_s: float) -> bytes | None:
     """The key of an earlier login to that cluster under that name, if its certificate is still
     accepted (rule 5)."""
+    from idunno.network.narrow import connect_narrow
     from idunno.wire.certificates import client_context
 
     for directory in _logins_of(at_home, name, ca_pem):
         try:
             context = client_context(str(directory / "client.pem"), str(directory / "client.key"), ca_pem)
-            async with await connect_tcp(host, port, context, timeout_s=timeout_s) as link:
+            async with await connect_narrow(host, port, context, timeout_s=timeout_s) as link:
                 await link.call(MEMBERS, Members(states_only=True), timeout_s=timeout_s)
             return (directory / "client.key").read_bytes()
         except (FileNotFoundError, InvalidArgument, Unauthenticated, PermissionDenied):
@@ -211,12 +215,14 @@ async def _enrolled(host: str, port: int, context: ssl.SSLContext, request: Enro
     With the same key, the cluster always gives the same response. A later login with another
     key would find the name taken.
     """
+    from idunno.network.narrow import connect_narrow
+
     loop = asyncio.get_running_loop()
     end_s = loop.time() + timeout_s
     attempts = Attempts("the login", lambda: end_s - loop.time(), changes=True)
     async for left_s in attempts:
         try:
-            async with await connect_tcp(host, port, context, timeout_s=left_s) as connection:
+            async with await connect_narrow(host, port, context, timeout_s=left_s) as connection:
                 return await connection.call(ENROLL, request, timeout_s=left_s)
         except IdunnoError as error:
             attempts.failed(error, passes=error.retryable)

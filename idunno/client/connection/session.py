@@ -84,6 +84,11 @@ class Session:
         self._lock = asyncio.Lock()
         self._watch = Watch(self._other) if len(place.endpoints) > 1 else None
 
+    @property
+    def endpoint(self) -> Endpoint:
+        """The one that requests go to now."""
+        return self.place.endpoints[self._now]
+
     def caller(self) -> EntryNode:
         """Sends each request once, for code that repeats requests itself."""
         return _EntryNode(self)

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -24,8 +23,6 @@ if TYPE_CHECKING:
 
 LEVELS: Final = ("ok", "warning", "problem")
 """In the order of printing, so that the worst stays on the screen."""
-OWN_LINKS_MAX: Final = 5
-"""The number of nodes to which a user's machine tests its link."""
 
 
 @command("doctor", section=Section.CLUSTER, brief="check the machines", example="idunno doctor")
@@ -34,7 +31,8 @@ def doctor() -> None:
     versions, certificates, locations, GPUs, containers, zones, the sandbox and the tree kernel, and
     suggest a fix for each problem. Nodes on this machine are checked even if they are stopped."""
     from idunno.features.doctor.api import Finding
-    from idunno.features.doctor.core.packets import loses_packets
+    from idunno.features.doctor.client import check_own_link
+    from idunno.features.doctor.core.packets import transfers_hang
 
     if lost := lost_own_address():  # other checks would blame firewalls and the healthy nodes
         _report([Finding("address", "problem", lost.text, lost.next, lost.node)], [])
@@ -45,9 +43,11 @@ def doctor() -> None:
 
     async def body(cluster: Cluster) -> None:
         decisions.extend((await cluster.status()).attention)
-        findings.extend(await cluster.check())
-        if not loses_packets(findings):
-            findings.extend(await _check_own_links(cluster))
+        findings.extend(await check_own_link(cluster.session.endpoint))  # first, because it needs no admin
+        checked = await cluster.check()
+        if transfers_hang(checked):  # then the fault may be that node's, and not this machine's
+            findings.clear()
+        findings.extend(checked)
 
     cluster_answers = True
     try:
@@ -92,21 +92,6 @@ async def _connect_narrow(where: str | None, timeout_s: float | None) -> Cluster
     return await open_cluster(place, dialer(place, narrow=True), timeout_s=timeout_s)
 
 
-async def _check_own_links(cluster: Cluster) -> list[Finding]:
-    """The ways from a user's machine to the nodes."""
-    import asyncio
-
-    from idunno.client.connection.locate import TcpEndpoint
-    from idunno.features.doctor.core.packets import of_own_links
-    from idunno.network.packets import measure_link
-
-    if sys.platform != "linux":
-        return []
-    nodes = [one for one in cluster.session.place.endpoints if isinstance(one, TcpEndpoint)][:OWN_LINKS_MAX]
-    trials = await asyncio.gather(*(measure_link(one.host, one.port) for one in nodes))
-    return of_own_links({one.label: trial for one, trial in zip(nodes, trials, strict=True) if trial is not None})
-
-
 def _report(findings: list[Finding], decisions: list[Attention]) -> None:
     findings.sort(key=lambda one: LEVELS.index(one.level))
     healthy = not decisions and all(one.level != "problem" for one in findings)
@@ -120,6 +105,8 @@ def _directory() -> Path | None:
 
 
 def _show(findings: Sequence[Finding], decisions: Sequence[Attention]) -> None:
+    from idunno.features.doctor.core.packets import transfers_hang
+
     for report in filter(None, (finding.report for finding in findings)):
         click.echo("GPUs are experimental. Please send this report to idunno's maintainers, also if all steps pass:")
         click.echo("".join(f"  {render.printable(line)}\n" for line in report))
@@ -128,7 +115,9 @@ def _show(findings: Sequence[Finding], decisions: Sequence[Attention]) -> None:
         click.echo(f"{one.level:<11} {render.printable(f'{about}: {one.text}')}")
         if one.next:
             click.echo(f"{'':<11} next: {render.printable(one.next)}")
-    for line in attention.lines(decisions):
+    # That entry only says to run this command.
+    is_explained = transfers_hang(findings)
+    for line in attention.lines([one for one in decisions if not (is_explained and one.kind == "node-link")]):
         click.echo(line)
 
 

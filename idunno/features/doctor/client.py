@@ -1,9 +1,12 @@
 # The client method behind `idunno doctor`.
 from __future__ import annotations
 
+import sys
+
 from idunno.base.errors import IdunnoError, Incompatible
 from idunno.client import compat
 from idunno.client.connection.base import REQUEST_S, Base
+from idunno.client.connection.locate import Endpoint, TcpEndpoint
 from idunno.features.doctor.api import CHECK, CHECK_CONTAINERS, Check, CheckContainers, Finding
 from idunno.features.doctor.core.locations import of_locations
 from idunno.features.gpus.api import CHECK_GPUS, CheckGpus
@@ -18,11 +21,11 @@ class Doctor(Base):
 
         >>> [row.next for row in await cluster.check() if row.level != "ok"]
         """
-        from idunno.features.doctor.core.packets import loses_packets
+        from idunno.features.doctor.core.packets import transfers_hang
         from idunno.network.trials import TRIAL_S
 
         response = await self._call(CHECK, Check(wait_s=TRIAL_S), self._deadline(TRIAL_S + REQUEST_S))
-        if loses_packets(response.findings):  # the other checks would time out on that link
+        if transfers_hang(response.findings):  # the other checks would time out on that link
             text = "locations, GPUs and containers were not checked"
             return [*response.findings, Finding("nodes", "warning", text, "correct the MTU first")]
         if response.has_releases:
@@ -33,6 +36,17 @@ class Doctor(Base):
                 *await _check_containers(self),
             ]
         return await compat.findings_with_releases(self, response.findings)
+
+
+async def check_own_link(node: Endpoint) -> list[Finding]:
+    """Test the way from a user's machine to a node that has shown its certificate."""
+    if sys.platform != "linux" or not isinstance(node, TcpEndpoint):
+        return []
+    from idunno.features.doctor.core.packets import of_own_link
+    from idunno.network.packets import measure_link
+
+    trial = await measure_link(node.host, node.port)
+    return [] if trial is None else of_own_link(node.label, trial)
 
 
 async def _check_locations(client: Base) -> list[Finding]:

@@ -44,7 +44,7 @@ def of_packets(trials: Mapping[Way, Trial], mtus: Mapping[Way, int]) -> list[Fin
             found.append(_lost(node, ways, min(measured), trials))
     if found or not trials:
         return found
-    return [Finding(PACKETS, "ok", f"full-size packets pass on {len(trials):,} of {len(trials):,} tested links")]
+    return [Finding(PACKETS, "ok", f"full-size packets pass on every tested link ({len(trials):,})")]
 
 
 def _lost(node: str, ways: list[Way], mtu: int, trials: Mapping[Way, Trial]) -> Finding:
@@ -55,7 +55,8 @@ def _lost(node: str, ways: list[Way], mtu: int, trials: Mapping[Way, Trial]) -> 
     receivers = [target for source, target in ways if source == node]
     directions = [f"from {some_of(senders)} to {name}"] if senders else []
     directions += [f"from {name} to {some_of(receivers)}"] if receivers else []
-    text = f"the MTU is {mtu}: larger packets are lost {' and '.join(directions)}"
+    where = f"between {name} and {some_of(peers)}" if senders == receivers else " and ".join(directions)
+    text = f"the MTU is {mtu}: larger packets are lost {where}"
     interface = next((trials[node, peer].interface for peer in peers if (node, peer) in trials), "")
     hangs = any(trials[way].hangs_at(mtu) for way in ways)
     return _finding(text, remedies(mtu, interface, node, has_probing=not hangs), about, hangs=hangs)
@@ -67,19 +68,17 @@ def _finding(text: str, step: str, node: str, *, hangs: bool) -> Finding:
     return Finding(PACKETS, "warning", f"{text}; {PROBING_IS_SLOW}", step, node)
 
 
-def loses_packets(findings: Iterable[Finding]) -> bool:
-    return any(one.check == PACKETS and one.level != "ok" for one in findings)
+def transfers_hang(findings: Iterable[Finding]) -> bool:
+    return any(one.check == PACKETS and one.level == "problem" for one in findings)
 
 
-def of_own_links(trials: Mapping[str, Trial]) -> list[Finding]:
-    """`trials`: the measured ways from a user's machine, by node."""
-    lossy = {node: trial for node, trial in trials.items() if trial.loses_large}
-    if not lossy:
+def of_own_link(node: str, trial: Trial) -> list[Finding]:
+    """`trial`: the measured way from a user's machine to `node`."""
+    if not trial.loses_large:
         return []
-    worst = min(lossy.values(), key=lambda trial: trial.mtu)
-    text = f"the MTU is {worst.mtu}: larger packets are lost from this machine to {some_of(list(lossy))}"
-    hangs = worst.hangs_at(worst.mtu)
-    return [_finding(text, remedies(worst.mtu, worst.interface, has_probing=not hangs), "", hangs=hangs)]
+    text = f"the MTU is {trial.mtu}: larger packets are lost from this machine to {node}"
+    hangs = trial.hangs_at(trial.mtu)
+    return [_finding(text, remedies(trial.mtu, trial.interface, has_probing=not hangs), "", hangs=hangs)]
 
 
 def of_round_trips(trials: Mapping[Way, Trial]) -> list[Finding]:

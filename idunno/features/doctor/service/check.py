@@ -18,7 +18,7 @@ from idunno.base.version import REPLACED
 from idunno.features.doctor.api import CHECK, Check, Finding, Findings
 from idunno.features.doctor.core.findings import Clock, Link, of_clocks, of_links, of_machines, of_zones
 from idunno.features.doctor.core.gateways import GatewayLink, of_gateway_links
-from idunno.features.doctor.core.packets import Way, of_packets, of_round_trips, to_measure
+from idunno.features.doctor.core.packets import Way, of_packets, of_round_trips, to_measure, transfers_hang
 from idunno.features.doctor.service.messages import (
     EXAMINE,
     FIND_MTUS,
@@ -155,12 +155,13 @@ class ClusterCheck:
             for one in members
             if one.node in silent
         ]
+        of_sizes = of_packets(trials, mtus)
         version = 0 if silent else self._node.machine.roster.machine_version  # an upgrade needs all nodes
         return Findings(
             [
                 *(absent or [Finding("nodes", "ok", f"{len(members)} of {len(members)} respond")]),
-                *of_links(links),
-                *of_packets(trials, mtus),
+                *(one for one in of_links(links) if one.level != "ok" or not transfers_hang(of_sizes)),
+                *of_sizes,
                 *of_round_trips(trials),
                 *of_gateways,
                 *of_zones(self._node.machine.roster.nodes()),

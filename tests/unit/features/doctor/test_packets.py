@@ -1,7 +1,7 @@
 # Findings about lost packets and long round trips.
 from itertools import permutations
 
-from idunno.features.doctor.core.packets import of_own_links, of_packets, of_round_trips, to_measure
+from idunno.features.doctor.core.packets import of_own_link, of_packets, of_round_trips, to_measure
 from idunno.network.trials import Trial
 from tests.unit.features.doctor.support import faults
 
@@ -31,7 +31,7 @@ def test_a_loss_in_one_direction_names_it():
 
 def test_a_single_bad_link_is_blamed_on_neither_end():
     (one,) = found(trials_of("abc", lambda *way: "a" not in way, loses_large=True))
-    assert (one.node, "from c to b and from b to c" in one.text) == ("", True)
+    assert (one.node, "between b and c" in one.text) == ("", True)
 
 
 def test_between_two_sites_the_smaller_one_is_named():
@@ -51,8 +51,8 @@ def test_probing_helps_only_on_all_senders_and_not_with_a_tiny_mtu():
 
 
 def test_a_users_own_link_has_its_remedy_on_that_machine():
-    assert of_own_links({"a": Trial()}) == []
-    (one,) = of_own_links({"a": Trial(loses_large=True, mtu=1280, interface="wg0"), "b": Trial()})
+    assert of_own_link("a", Trial()) == []
+    (one,) = of_own_link("a", Trial(loses_large=True, mtu=1280, interface="wg0"))
     assert "`ip link set wg0 mtu 1280` on this machine" in one.next
 
 
