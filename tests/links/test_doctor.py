@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from tests.cluster.harness import until
-from tests.links.network import FAST, INTERFACE, LOSES_LARGE_PACKETS, Machine, Network, narrow
+from tests.links.network import FAST, INTERFACE, LOSES_LARGE_PACKETS, PORT, Machine, Network, narrow
 from tests.links.router import Link
 
 PROBING = "net.ipv4.tcp_mtu_probing"
@@ -147,3 +147,14 @@ def test_a_node_whose_address_is_gone_says_so_first(network: Network) -> None:
 
     c.kill_node()
     assert c.run("node", "run", "--dir", c.directory, check=False).stderr.startswith(f"error: {cause}")
+
+
+def test_an_advertised_address_that_is_gone_is_the_first_problem(network: Network) -> None:
+    a, b, _, _ = network.machines
+    network.form_cluster(a, b)
+    b.kill_node()
+    b.start_node(advertise=b.listen, listen=f"0.0.0.0:{PORT}")
+    b.until_node_listens()
+    b.run("status", "--wait", 60)
+    b.ip(f"address del {b.address}/24 dev {INTERFACE}")
+    assert [one["check"] for one in findings(b, "problem")] == ["address", "nodes"]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -32,15 +32,15 @@ def home_directory() -> Path:
     return home(os.environ)
 
 
-def lost_own_address(unreached: Collection[str] = ()) -> LostAddress | None:
+def lost_own_address(is_unreached: Callable[[str], bool] = lambda _: False) -> LostAddress | None:
     """If WHERE is the directory of a node whose address this machine no longer has: what to say.
-    `unreached`: the names of nodes that others cannot reach."""
+    `is_unreached` tells by a node's name whether others cannot reach it."""
     where = named_cluster()
     if not where or not os.path.exists(full_path(where) / "node.toml"):
         return None
     from idunno.node.directory.lost_address import lost_address_in
 
-    return lost_address_in(full_path(where), unreached)
+    return lost_address_in(full_path(where), is_unreached)
 
 
 def full_path(given: str | Path) -> Path:

@@ -76,10 +76,17 @@ def doctor() -> None:
             ),
             *here,
         ]
-    unreached = {one.node for one in findings if one.check == "links" and one.level == "problem"}
-    if unreached and (lost := lost_own_address(unreached)):
+    if lost := lost_own_address(lambda node: _is_unreached(node, findings)):
         findings.insert(0, Finding("address", "problem", lost.text, lost.next, lost.node))
     _report(findings, decisions)
+
+
+def _is_unreached(node: str, findings: Sequence[Finding]) -> bool:
+    """Whether others cannot reach that node, or none of them has responded to try it."""
+    problems = [one for one in findings if one.level == "problem"]
+    if any(one.check in ("links", "packets") for one in findings):
+        return any(one.check == "links" and one.node == node for one in problems)
+    return any(one.check == "nodes" and one.node != node for one in problems)
 
 
 async def _connect_narrow(where: str | None, timeout_s: float | None) -> Cluster:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
@@ -34,10 +34,10 @@ def lost_address(directory: Path, config: NodeConfig, *, is_unreached: bool = Fa
     return LostAddress(config.name, text, step)
 
 
-def lost_address_in(directory: Path, unreached: Collection[str]) -> LostAddress | None:
-    """`unreached`: the names of nodes that others cannot reach."""
+def lost_address_in(directory: Path, is_unreached: Callable[[str], bool]) -> LostAddress | None:
+    """`is_unreached` gets the node's name."""
     try:
         config = load_config(directory)
     except IdunnoError:  # `doctor` and the node's start report damaged settings themselves
         return None
-    return lost_address(directory, config, is_unreached=config.name in unreached)
+    return lost_address(directory, config, is_unreached=is_unreached(config.name))

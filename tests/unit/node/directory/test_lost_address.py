@@ -19,4 +19,4 @@ def test_an_advertised_address_may_be_that_of_a_nat_while_others_reach_it(tmp_pa
 
 def test_damaged_settings_are_left_to_other_checks(tmp_path):
     (tmp_path / "node.toml").write_text("listen = ")
-    assert lost_address_in(tmp_path, ()) is None
+    assert lost_address_in(tmp_path, lambda _: False) is None
