@@ -21,6 +21,7 @@ from idunno.client.connection.session import Dial, Session
 from idunno.client.declarations.steps import Change
 from idunno.client.groups import Client
 from idunno.client.jobs.jobs import Job
+from idunno.wire.connection import mtu_probing_s
 
 CONNECT_S: Final = 10.0
 """The timeout for reaching the first node: enough for three silent endpoints and one that
@@ -144,7 +145,8 @@ async def open_cluster(
     rng = rng or random.Random()
     session = Session(place, dial, rng)
     try:
-        await session.connect(min(CONNECT_S, timeout_s) if timeout_s is not None else CONNECT_S)
+        connect_s = CONNECT_S + mtu_probing_s()
+        await session.connect(min(connect_s, timeout_s) if timeout_s is not None else connect_s)
     except BaseException:
         await session.close()
         raise

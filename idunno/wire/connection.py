@@ -297,8 +297,10 @@ class Wire(asyncio.BufferedProtocol):
 
 def mtu_probing_s() -> float:
     """The extra time to allow for a handshake. It is 0 unless the kernel's MTU probing is on."""
-    is_on = MTU_PROBING.exists() and MTU_PROBING.read_text().strip() != "0"
-    return MTU_PROBING_S if is_on else 0.0
+    try:
+        return 0.0 if MTU_PROBING.read_text().strip() == "0" else MTU_PROBING_S
+    except OSError:  # another system, or a sandbox that hides the setting, which is off by default
+        return 0.0
 
 
 def _prepare_socket(transport: asyncio.BaseTransport) -> None:
