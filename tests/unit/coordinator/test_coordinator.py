@@ -171,7 +171,7 @@ async def test_giving_up_says_why_and_whether_it_may_have_happened() -> None:
         await node.propose(small(), actor=ALICE, timeout_s=0.02)
     world.lead(N1)
     world.down.add(N1)
-    with pytest.raises(NoQuorum, match=f"{N1} cannot be reached; see `idunno status`; .* `idunno recover`"):
+    with pytest.raises(NoQuorum, match=r"n1 cannot be reached; see `idunno status`; .* `idunno recover`"):
         await node.propose(small(), actor=ALICE, timeout_s=0.02)
     world.down.clear()
     world.trouble = [ConnectionLost("cut in the middle")] * 100
