@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 import os
 import sys
 import time
@@ -53,6 +54,7 @@ class Orders:
 
     async def puts_at_once(self, ids: list[str], size: int, seconds: float) -> dict[str, Any]:
         """Put new content under each id, which decides the order of the chain."""
+        logging.getLogger("idunno.client").setLevel(logging.ERROR)  # it would report each slow block
         client = self.cluster.file_client
         sources = {put: source_of(os.urandom(size)) for put in ids}
         puts = (client.put(source, put, size=size, put=put, timeout_s=seconds) for put, source in sources.items())
