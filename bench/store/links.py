@@ -7,8 +7,8 @@ narrow: one put, and then four at once, each of so many whole blocks and 1 MB. T
 rate in Mbit/s in both directions, and is the entry node, the middle or the end of the chain.
 Meanwhile one TCP connection between two other machines sends as many bytes over an equal link,
 which gives the link's own time. "MB in, out" is what the slow link has carried, which shows the
-order of the chain and any block that was sent again. "Given up" counts replicas and members that
-were taken for failed.
+order of the chain and any block that was sent again. "Given up" counts replicas, members and links
+that were taken for failed.
 
 broken: two puts of 5 MB, right after a follower or the leader has begun to lose packets over 1,420
 bytes. These are commands, so their times include the start of Python.
@@ -59,18 +59,20 @@ def narrow_rows(mbit_per_s: float, place: str, blocks: int, is_leader: bool) -> 
         receiver.set_link(narrow(mbit_per_s))
         with client(entry.directory) as one:
             for count in (1, 4):
-                before, stored = len(network.given_up()), len(slow.blocks())
+                before, stored = network.given_up(), len(slow.blocks())
                 slow.incoming.carried_bytes = slow.outgoing.carried_bytes = 0
                 own = pool.submit(plain_transfer_s, sender, receiver, count * size)
                 puts = [put_id(ids[middle.name], ids[last.name]) for _ in range(count)]
                 done = one("puts_at_once", ids=puts, size=size, seconds=30 + 2 * count * size * 8 / (mbit_per_s * 1e6))
                 lacking = stored + count * (blocks + 1) - len(slow.blocks())
                 notes = [*done["errors"][:1], *([f"the slow node lacks {lacking} blocks"] if lacking else [])]
+                given_up = [line for line in network.given_up() if line not in before]
+                notes += sorted({f"{line['node']}: {line['text']} {line.get('reason', '')}" for line in given_up})
                 rows.append(
                     f"| {mbit_per_s:g} | {place} | {count} | {count * size / 1e6:.0f} | {done['seconds']:.1f} "
                     f"| {own.result():.1f} | {done['seconds'] / own.result():.2f} "
                     f"| {slow.incoming.carried_bytes / 1e6:.0f}, {slow.outgoing.carried_bytes / 1e6:.0f} "
-                    f"| {len(network.given_up()) - before} | {'; '.join(notes)} |"
+                    f"| {len(given_up)} | {'; '.join(notes)} |"
                 )
     return rows
 
