@@ -25,10 +25,10 @@ ONE_BLOCK = 9_000_000
 
 
 @contextlib.contextmanager
-def slowed(network: Network, machine: Machine, size: float) -> Iterator[None]:
+def slowed(network: Network, machine: Machine, size: float, mbit_per_s: float = MBIT_PER_S) -> Iterator[None]:
     """The machine's link is narrow, and the work may take little longer than so many bytes do."""
-    machine.set_link(narrow(MBIT_PER_S))
-    own_s, began_s = size * 8 / (MBIT_PER_S * 1e6 * PAYLOAD_SHARE), time.monotonic()
+    machine.set_link(narrow(mbit_per_s))
+    own_s, began_s = size * 8 / (mbit_per_s * 1e6 * PAYLOAD_SHARE), time.monotonic()
     yield
     took_s = time.monotonic() - began_s
     sys.stdout.write(f"{took_s:.0f} s, where the link needs {own_s:.0f} s\n")
@@ -156,10 +156,11 @@ def test_the_copy_and_the_move_of_a_volume(engine, network):
 
 
 def test_a_snapshot_to_a_joining_node(network):
+    """At this rate, each piece takes longer than its sender waits before it sends it again."""
     a, b, c, _ = network.machines
     network.form_cluster(a, b, **traffic.FOR_SNAPSHOTS)
     traffic.fill_state(network, a, 10_000)
-    with slowed(network, c, 11_000_000):
+    with slowed(network, c, 11_000_000, mbit_per_s=2):
         network.add_node(c, a)
         assert until(lambda: traffic.installed_snapshot_bytes(c), "the snapshot", timeout_s=traffic.TIMEOUT_S) > 9e6
     assert len(c.json("ls")) == 10_000
