@@ -60,7 +60,7 @@ from idunno.sdfs.core.api import (
 from idunno.sdfs.core.block_id import block_id, check_block_id
 from idunno.sdfs.core.config import FILE_BLOCKS_MAX, SdfsConfig
 from idunno.sdfs.core.messages import Inventory
-from idunno.sdfs.core.write_quorum import check_acknowledged, check_reachable, put_response, quorum
+from idunno.sdfs.core.write_quorum import check_acknowledged, check_links, check_reachable, put_response, quorum
 from idunno.sdfs.leader.leader import Leading
 from idunno.sdfs.node.attestation import Witness
 from idunno.sdfs.node.block_finder import Where
@@ -318,6 +318,7 @@ class FileService:
         self._small.check_room()
         self._check_link(call)
         roster = self._coordinator.machine.roster
+        check_links(roster, self._link_problem, request.write_quorum)
         if quorum(roster, request.write_quorum) > roster.present:
             # A node that has just started does not know yet which members are present. Refuse only
             # after a read that is up to date.

@@ -4,9 +4,10 @@
 # Rule 1: these numbers follow the roster, never gossip, so that all nodes count alike.
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
-from idunno.base.errors import WHEN_AWAY, Exhausted, InvalidArgument, Unconfirmed
+from idunno.base.errors import WHEN_AWAY, WHEN_CUT_OFF, Exhausted, InvalidArgument, Unconfirmed
+from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.records import COPIES_WANTED
 from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.sdfs.core.api import PutResponse
@@ -39,10 +40,24 @@ def check_reachable(roster: Roster, needed: int) -> None:
         )
 
 
+def check_links(roster: Roster, link_problem: Callable[[NodeId], str], write_quorum: int | None) -> None:
+    """Raises Exhausted if broken links leave too few nodes for a small file. Once it is in the log,
+    it cannot be taken back."""
+    cut_off = [f"{n.name}: {why}" for n in roster.nodes() if (why := link_problem(n.node))]
+    if cut_off and roster.size - len(cut_off) < (least := _least(roster, write_quorum)):
+        raise Exhausted(
+            f"{least} copies are needed, but too few nodes take data ({'; '.join(cut_off)}); {WHEN_CUT_OFF}"
+        )
+
+
 def check_acknowledged(roster: Roster, name: str, copies: int, write_quorum: int | None) -> None:
     """Raises Unconfirmed if nodes failed while a small file was in the log, and left too few."""
-    if copies < (least := write_quorum or min(2, roster.size)):
+    if copies < (least := _least(roster, write_quorum)):
         raise Unconfirmed(f"{name} has only {copies} of {least} copies; away: {_away(roster)}; {WHEN_AWAY}")
+
+
+def _least(roster: Roster, write_quorum: int | None) -> int:
+    return write_quorum or min(2, roster.size)
 
 
 def _away(roster: Roster) -> str:

@@ -6,7 +6,8 @@ from functools import partial
 
 import pytest
 
-from idunno.base.errors import IdunnoError, Unconfirmed
+from idunno.base.errors import Exhausted, IdunnoError, Unconfirmed
+from idunno.sdfs.client.file_client import source_of
 from idunno.sdfs.core.api import PUT_SMALL, PutSmallFile
 from tests.simulation.links.support import SAID_S, Site, combinations
 from tests.simulation.scenarios.support import lead, node_of
@@ -175,6 +176,22 @@ def test_if_all_links_are_bad_a_put_says_why_and_never_makes_a_single_replica(no
         await assert_recovery(site, client)
 
     Site(f"all of {nodes}", nodes).run(story)
+
+
+@pytest.mark.parametrize("size", [SIZE, 4_000])
+@pytest.mark.parametrize("entry", ["leader", "follower"])
+def test_each_of_two_nodes_refuses_puts_and_names_the_link(entry, size):
+    async def story(site):
+        machine = site.leader if entry == "leader" else site.followers[0]
+        site.limit(site.around(machine), 1_000)  # no handshake passes, so no report reaches the leader
+        await asyncio.sleep(FIRST_S)
+        files, began = node_of(machine).context.files, site.now
+        with pytest.raises(Exhausted, match="carries no data"):
+            await site.world.inside(machine.name, partial(files.put, source_of(site.content(size)), "file"))
+        assert site.now - began < FIRST_S
+        assert node_of(site.leader).machine.namespace.find("file") is None
+
+    Site(f"{entry} of two", 2).run(story)
 
 
 def names_any(text, machines):

@@ -109,10 +109,10 @@ class LinkMonitor:
         links = [(node, peer) for node, (peers, _) in self._reports.items() for peer in peers]
         links += [(self._me, peer) for peer in self._prober.broken]
         links = [link for link in links if alive.issuperset(link)]
-        if links and self._is_blamed_by_leader and not self._driver.is_leader:
+        self._blamed = core.blame(links, alive=len(alive), before=self._blamed, leader=self._driver.leader)
+        # Where the cluster cannot do without the other end, as with two nodes, no verdict may come.
+        if links and not self._driver.is_leader and (self._is_blamed_by_leader or not self._goes_on_without_blamed()):
             self._blamed = {self._me: [peer for _, peer in links]}
-        else:
-            self._blamed = core.blame(links, alive=len(alive), before=self._blamed, leader=self._driver.leader)
 
     async def _take_report(self, call: Call[BrokenLinks]) -> Verdict:
         sender = call.peer.node
