@@ -127,7 +127,9 @@ def why_volume_is_away(machine: MachineState, model: str) -> str:
     if holder is None:
         return f"its volume was on {volume.holder_name}, which was removed: {restore}"
     if holder.presence != "present":
-        return f"its volume is on {holder.name}, which is away ({holder.presence}): start that node"
+        # A node whose link carries no data counts as failed too.
+        if_running = ", or run `idunno doctor` if it is running" if holder.presence == "failed" else ""
+        return f"its volume is on {holder.name}, which is away ({holder.presence}): start that node{if_running}"
     return f"its volume is missing from the disk of {holder.name}: {restore}" if volume.is_missing else ""
 
 

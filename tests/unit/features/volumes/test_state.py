@@ -77,6 +77,12 @@ def test_a_silent_holder_is_never_replaced(world):
     assert problems(world) == [("volume-down", "now")]
 
 
+def test_a_failed_holder_may_be_running_behind_a_broken_link(world):
+    fail(world, N1)
+    (problem,) = volume_problems(world.machine)
+    assert "start that node, or run `idunno doctor` if it is running" in problem.why
+
+
 def test_a_move_needs_the_release_and_fences_the_old_holder(world):
     before = now(world)
     begin_move(world)
