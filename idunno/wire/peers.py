@@ -253,7 +253,7 @@ class _Line:
 
     def drop(self) -> None:
         self._dropped = True
-        self._error = Unavailable("the connection was dropped: the node is removed or failed")
+        self._error = Unavailable("the connection was dropped: the node is removed or failed, or its link has changed")
         if self._attempt is not None:
             self._attempt.cancel()
         if self.connection is not None:

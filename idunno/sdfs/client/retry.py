@@ -91,8 +91,9 @@ class Asker:
         )
 
     def tell(self, cause: str, waited_s: float) -> None:
-        """Tell the user why the operation waits."""
-        self._waits(Unavailable(f"{self.what}: {cause}"), waited_s)
+        """Tell the user why the operation waits. A model's or job's file has a name that the user
+        has never seen, so `what` is left out."""
+        self._waits(Unavailable(cause), waited_s)
 
     def new_id(self) -> str:
         """An id by which the cluster knows a repeated request."""
