@@ -131,7 +131,9 @@ class RemoteCopies:
         return None if self._wait is None else self._slowest
 
     async def begin(self) -> None:
-        async with self._waiting(self._stall_s, "could not be reached in"):
+        # A handshake on a full link may take seconds. The failure detector ends the wait for a node
+        # that hangs.
+        async with self._waiting(self._response_s, "could not be reached in"):
             await self._stream.__aenter__()
             self._is_open = True
             self._keeping_alive = tasks.begin(self._keep_alive(), "keep the next node waiting")
