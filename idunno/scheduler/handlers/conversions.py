@@ -18,6 +18,7 @@ import msgspec
 from idunno.base.disk import Buffer
 from idunno.base.errors import Conflict, IdunnoError, NotFound, TooLarge, Unavailable
 from idunno.base.tasks import Tasks
+from idunno.base.times import slow_link_s
 from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.schema.names import lines_name
 from idunno.models import results
@@ -90,7 +91,8 @@ class ResultConverter:
         async def keep(offset: int, piece: Buffer) -> None:
             await self._offload(partial(content.write, piece))
 
-        await self._files.get(part.name, keep, timeout_s=PART_S)
+        timeout_s = PART_S + slow_link_s(part.size)
+        await self._files.get(part.name, keep, timeout_s=timeout_s)
         pieces = _lines(content)
 
         async def read(length: int) -> Buffer:
@@ -101,7 +103,7 @@ class ResultConverter:
             return taken
 
         with suppress(Conflict):  # another node was faster
-            await self._files.put(read, name, if_version=0, system=True, timeout_s=PART_S)
+            await self._files.put(read, name, if_version=0, system=True, timeout_s=timeout_s)
         await self._log.read(PART_S)
 
 
