@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import socket
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
@@ -25,6 +24,7 @@ from idunno.membership.detector import (
 )
 from idunno.membership.tcp_fallback import EXCHANGES_MAX, PROBES_MAX, ExchangeBytes, Talks, TcpProbe
 from idunno.wire.sealed_datagrams import Opener, Sealer
+from tests.cluster.harness import free_ports
 from tests.unit.membership.net import node_id
 
 pytestmark = pytest.mark.real_time
@@ -44,12 +44,6 @@ FAST = SwimConfig(
     random_ms=100,
     exchange_ms=100,
 )
-
-
-def free_port() -> int:
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
 
 
 def opened(datagram: bytes) -> tuple[NodeId, int, bytes]:
@@ -93,7 +87,7 @@ async def until(condition: Callable[[], bool]) -> None:
 
 @asynccontextmanager
 async def ring(size: int, host: str = "127.0.0.1", listen: str = "127.0.0.1") -> AsyncIterator[list[Membership]]:
-    nodes = [make(number, free_port(), host=host) for number in range(1, size + 1)]
+    nodes = [make(number, free_ports(1), host=host) for number in range(1, size + 1)]
     try:
         for node in nodes:
             node.seeds([Seed(other.me.node, other.me.name, other.me.address) for other in nodes])
@@ -234,7 +228,7 @@ def test_addresses_with_brackets() -> None:
 
 @pytest.mark.virtual_time
 async def test_a_ring_under_the_real_seal() -> None:
-    ports = {number: free_port() for number in (1, 2)}
+    ports = {number: free_ports(1) for number in (1, 2)}
     nodes = []
     for number, port in ports.items():
         me = Self(node_id(number), f"n{number}", f"127.0.0.1:{port}", 1)
@@ -270,7 +264,7 @@ async def test_who_answers_only_over_tcp_lives_and_hears_all_by_exchanges() -> N
 
     for number in (1, 2, 3):
         id_ = node_id(number)
-        nodes[id_] = make(number, free_port(), tcp_probe=probe, exchange=exchange_of(id_))
+        nodes[id_] = make(number, free_ports(1), tcp_probe=probe, exchange=exchange_of(id_))
     seeds = [Seed(node.me.node, node.me.name, node.me.address) for node in nodes.values()]
     for node in nodes.values():
         node.seeds(seeds)
@@ -297,7 +291,7 @@ async def test_a_probe_and_an_exchange_that_fail_or_hang_stop_nothing() -> None:
     async def exchange(_: NodeId, __: bytes) -> bytes:
         return b"junk"
 
-    nodes = [make(number, free_port(), tcp_probe=probe, exchange=exchange) for number in (1, 2)]
+    nodes = [make(number, free_ports(1), tcp_probe=probe, exchange=exchange) for number in (1, 2)]
     for node in nodes:
         node.seeds([Seed(other.me.node, other.me.name, other.me.address) for other in nodes])
         await node.start("127.0.0.1", int(node.me.address.rsplit(":", 1)[1]))

@@ -16,16 +16,11 @@ from idunno.node.services.address_check import NONCE_BYTES, AddressCheck, check_
 from idunno.wire.calls import Actor, Peer, Role
 from idunno.wire.loopback import LocalCaller
 from idunno.wire.server import Server
+from tests.cluster.harness import free_ports
 
 pytestmark = pytest.mark.real_time
 
 NONCE = bytes(range(NONCE_BYTES))
-
-
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
 
 
 async def check(listen: str, address: str, token: str = "node") -> None:
@@ -53,7 +48,7 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_an_address_that_is_reached_both_ways_is_accepted_and_the_port_is_free_again() -> None:
-    address = f"127.0.0.1:{free_port()}"
+    address = f"127.0.0.1:{free_ports(1)}"
     for _ in range(2):
         asyncio.run(check(address, address))
 
@@ -62,15 +57,15 @@ def test_an_address_that_is_reached_both_ways_is_accepted_and_the_port_is_free_a
 @pytest.mark.slow
 def test_an_address_where_nobody_listens_is_refused() -> None:
     with pytest.raises(Unavailable, match=r"neither over TCP .* nor over UDP .*--advertise"):
-        asyncio.run(check(f"127.0.0.1:{free_port()}", f"127.0.0.1:{free_port()}"))
+        asyncio.run(check(f"127.0.0.1:{free_ports(1)}", f"127.0.0.1:{free_ports(1)}"))
 
 
 @pytest.mark.slow
 async def test_the_direction_that_fails_is_named() -> None:
-    port = free_port()
+    port = free_ports(1)
     # Somebody else's UDP socket is where the newcomer's should be seen: TCP passes, UDP does not.
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
-        other.bind(("127.0.0.1", free_port()))  # other tests hold many TCP ports, and few UDP ones
+        other.bind(("127.0.0.1", free_ports(1)))
         seen = int(other.getsockname()[1])
         loop = asyncio.get_running_loop()
         tcp_only = await loop.create_server(lambda: address_check._Echo(NONCE, set()), "127.0.0.1", seen)
@@ -80,7 +75,7 @@ async def test_the_direction_that_fails_is_named() -> None:
 
 
 def test_only_who_holds_a_token_has_a_node_call_anywhere() -> None:
-    address = f"127.0.0.1:{free_port()}"
+    address = f"127.0.0.1:{free_ports(1)}"
     with pytest.raises(Unauthenticated):
         asyncio.run(check(address, address, token="bad"))
     with pytest.raises(Unauthenticated, match="this token is for a reader"):
@@ -89,13 +84,13 @@ def test_only_who_holds_a_token_has_a_node_call_anywhere() -> None:
 
 def test_a_name_that_no_host_can_have_is_a_reason_and_not_a_bug() -> None:
     with pytest.raises(Unavailable, match="host name"):
-        asyncio.run(check(f"127.0.0.1:{free_port()}", "a..b:7400"))
+        asyncio.run(check(f"127.0.0.1:{free_ports(1)}", "a..b:7400"))
 
 
 async def test_whoever_connects_and_says_nothing_is_cut_at_the_end_and_holds_up_nobody(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    port = free_port()
+    port = free_ports(1)
     accepted = asyncio.Event()
     made = address_check._Echo.connection_made
 
@@ -115,7 +110,7 @@ async def test_whoever_connects_and_says_nothing_is_cut_at_the_end_and_holds_up_
 
 
 async def test_a_port_that_is_taken_is_told() -> None:
-    port = free_port()
+    port = free_ports(1)
     loop = asyncio.get_running_loop()
     taken: Any = await loop.create_server(asyncio.Protocol, "127.0.0.1", port)
     with pytest.raises(Unavailable, match="cannot listen on"):
@@ -125,7 +120,7 @@ async def test_a_port_that_is_taken_is_told() -> None:
 
 
 async def test_garbage_gets_no_answer() -> None:
-    port = free_port()
+    port = free_ports(1)
     async with echoing("127.0.0.1", port, NONCE):
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(b"x" * NONCE_BYTES)
