@@ -20,7 +20,6 @@ import json
 import os
 import random
 import signal
-import socket
 import statistics
 import subprocess
 import sys
@@ -43,6 +42,7 @@ from idunno.node.admin import init_and_join
 from idunno.node.admin.up_and_down import down, existing_nodes, up
 from idunno.node.directory.identity import load_identity, running_pid
 from idunno.wire.sealed_datagrams import Opener, Sealer
+from tests.cluster.harness import free_ports
 from tests.unit.membership.net import SimNet, node_id
 
 NODES = 10
@@ -417,11 +417,8 @@ def busy(table: Table, directory: Path, seconds: float = 30.0) -> None:
 
 async def idle_bytes(table: Table) -> None:
     """Ten detectors on loopback sockets, sealed as shipped; nothing else of a node."""
-    ports = []
-    for _ in range(NODES):
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-            probe.bind(("127.0.0.1", 0))
-            ports.append(probe.getsockname()[1])
+    first = free_ports(NODES)
+    ports = range(first, first + NODES)
     seeds = [Seed(node_id(i + 1), f"n{i + 1}", f"127.0.0.1:{port}") for i, port in enumerate(ports)]
     members = []
     for i, seed in enumerate(seeds):
