@@ -13,8 +13,9 @@ from tests.cluster.harness import TOP
 from tests.models.reader import matches
 
 README = (TOP / "README.md").read_text()
-EXAMPLES = re.findall(r"```(bash|python)\n(.*?)```", README, re.DOTALL)
-OTHER_PACKAGES = re.search(r"^pip install \. (.*)$", README, re.MULTILINE)[1].split()
+WITHOUT_INSTALLS = re.sub(r"(?m)^.*\bpip install .*\n", "", README)  # the test makes the environment
+EXAMPLES = re.findall(r"```(bash|python)\n(.*?)```", WITHOUT_INSTALLS, re.DOTALL)
+OTHER_PACKAGES = re.search(r"^pip install (.*)$", README, re.MULTILINE)[1].split()
 PIP = ["-m", "pip", "--quiet", "--disable-pip-version-check"]
 
 
