@@ -32,6 +32,7 @@ class Kind(StrEnum):
     VOLUME = "volume"
     # What the project has, or lacks.
     MISSING_FILE = "missing file"
+    MODEL_STORE = "model store"  # the start fails without it
     OWN_SERVER = "own server"
     UNLISTED_IMPORTS = "unlisted imports"
     GUESS = "guess"  # from its source code
@@ -80,6 +81,7 @@ class Remedy(msgspec.Struct, frozen=True, omit_defaults=True):
     stop_timeout_s: int = 0
     release: bool = False
     fetch_only: tuple[str, ...] = ()
+    first_script: str = ""  # of the project, which `--command` runs before the server
 
 
 class Offer(msgspec.Struct, frozen=True, omit_defaults=True):

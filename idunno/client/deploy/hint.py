@@ -204,6 +204,7 @@ class Hint:
         has_variables = any(one.kind == Kind.VARIABLE for one in command.attempt.guesses)
         additions = {
             "it is built and started as its owner says": is_carried or has_variables,
+            "`--command` saves its model before it serves": whole.command != given.command and not is_carried,
             "`--fetch` stores its downloads": whole.fetch != given.fetch,
             "`--fetch-only` takes just its default": whole.fetch_only != given.fetch_only,
             "`--release` runs its release step at every start": whole.release != given.release,

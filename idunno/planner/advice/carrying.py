@@ -15,7 +15,7 @@ from idunno.planner.instructions.choosing import hardware_of_run
 from idunno.planner.instructions.lines import RunLine, is_literal
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts.hardware import CARD_VARIABLES, hardware_in
-from idunno.planner.starts.volumes import unmounted
+from idunno.planner.starts.volumes import lacks_code, mounted_code, unmounted
 
 
 def carried_options(candidate: Candidate, options: ProjectOptions) -> ProjectOptions:
@@ -43,8 +43,10 @@ def carried_findings(candidate: Candidate, options: ProjectOptions) -> Iterator[
         device = "another device" if gpus else "a GPU"
         text = f"the arguments for its image have a placeholder, a credential or {device}: add your own after `--`"
         yield Finding(Kind.COMMAND, run.source, text)
+    files = candidate.build.folder.files
     for volume in run.volumes:
-        yield unmounted(run.source, volume, candidate.recipe.workdir, candidate.build.folder.files, in_container=True)
+        if not mounted_code(run.source, volume, files) or lacks_code(candidate.recipe):
+            yield unmounted(run.source, volume, candidate.recipe.workdir, files, in_container=True)
     yield from _variables(run, options, gpus)
     if run.unapplied:
         yield Finding(Kind.SETTING, run.source, f"{some_of(run.unapplied)} of its `docker run` is not carried over")

@@ -15,7 +15,7 @@ from idunno.models.known.credentials import is_credential
 from idunno.planner.builds.build import Build
 from idunno.planner.builds.release import release_findings, web_for_own_image, with_release
 from idunno.planner.projects.commands import commands_of, file_of
-from idunno.planner.projects.differences import READS_ENV_FILE, bounded, unread_env_file
+from idunno.planner.projects.differences import READS_ENV_FILE, bounded, required_variables, unread_env_file
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts import private_values, servers, unapplied
 from idunno.planner.starts.chains import after_steps
@@ -24,7 +24,7 @@ from idunno.planner.starts.recipes import Recipe
 from idunno.planner.starts.run_settings import RunSettings
 from idunno.planner.starts.shell import Words, assignments, lines_of
 from idunno.planner.starts.steps import Shell, Step
-from idunno.planner.starts.volumes import unmounted
+from idunno.planner.starts.volumes import lacks_code, mounted_code, unmounted
 
 _NEEDS_SHELL: Final = re.compile(r"[$`|&;<>*?~#\n]|^\s*(\w+=|\(|exec\s)")
 _KEEPS_SESSIONS: Final = ("streamlit", "gradio")
@@ -171,23 +171,32 @@ class ContainerStart:
         return unmounted(source, volume, self._config.working_dir or "/", files, in_container=True)
 
     def _of_service(self, supplied: Collection[str]) -> Iterator[Finding]:
-        if self._service is None:
+        if self._build is None or self._service is None:
             return
+        folder = self._build.project.folder
         service = self._service.declared or self._service  # the image applies its own ENV and WORKDIR
         source = service.source
         for name, value in service.env.items():
-            if name not in supplied and self.variables.get(name) != value:
+            if name not in supplied and self._lacks(name, value):
                 yield _unset_variable(source, name, value)
         for file in () if self._options.env_file else service.env_files:
-            yield unread_env_file(source, file)
+            yield unread_env_file(source, file, folder.root)
         if service.workdir not in ("/", self._recipe.workdir):
             text = f"the working directory is not {service.workdir}: set WORKDIR in the Dockerfile"
             yield Finding(Kind.SETTING, source, text)
-        yield from (self._unmounted(source, volume) for volume in service.volumes)
+        for volume in service.volumes:
+            if not mounted_code(source, volume, folder.files) or lacks_code(self._recipe):
+                yield self._unmounted(source, volume)
+
+    def _lacks(self, name: str, value: str) -> bool:
+        """An empty variable is as good as none, unless the code requires it."""
+        if value or name in self.variables:
+            return self.variables.get(name) != value
+        return any(name in required_variables(text) for _, text in self._modules())
 
 
 def _unset_variable(source: str, name: str, value: str) -> Finding:
-    is_public = value and "$" not in value and not is_credential(name, value)
+    is_public = not value or ("$" not in value and not is_credential(name, value))
     text = f"the variable {name} is not set: if the app needs it, add `--env` or `--secret`"
     return Finding(Kind.VARIABLE, source, text, Remedy(env=((name, value),) if is_public else ()), name)
 

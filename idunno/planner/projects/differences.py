@@ -6,6 +6,7 @@
 #         password.
 from __future__ import annotations
 
+import os
 import posixpath
 import re
 import shlex
@@ -30,7 +31,7 @@ from idunno.planner.starts import programs, unapplied
 from idunno.planner.starts.recipes import Recipe
 from idunno.planner.starts.servers import Option
 from idunno.planner.starts.shell import Words, lines_of
-from idunno.planner.starts.volumes import unmounted
+from idunno.planner.starts.volumes import mounted_code, unmounted
 
 DIFFERENCES_MAX: Final = 50
 _OF_THE_IMAGE: Final = re.compile(
@@ -146,7 +147,7 @@ def _of_other_commands(declared: Declarations) -> Iterator[Finding]:
 
 def _of_variables(declared: Declarations, modules: Sequence[str], given: Given) -> Iterator[Finding]:
     code = "".join(map(declared.folder.text, modules))
-    required = set(re.findall(r"environ\[.(\w+).\]", code)) - {"PATH", "HOME"}
+    required = required_variables(code)
     if declared.choice.script:
         required.discard("PORT")
     workdirs = {recipe.workdir for recipe in declared.recipes}
@@ -157,10 +158,10 @@ def _of_variables(declared: Declarations, modules: Sequence[str], given: Given) 
                 yield Finding.outside_container(Gain.ANY_PACKAGES, text, source, Kind.SETTING)
             continue
         is_of_the_image = _OF_THE_IMAGE.fullmatch(f"{name}={value}") or (value in workdirs and name not in code)
-        if name in given.variables or (is_of_the_image and name not in required):
+        if name in given.variables or ((is_of_the_image or not value) and name not in required):
             continue
         unset = f"the variable {name} is not set"
-        if is_credential(name, value) or "$" in value:
+        if (value and is_credential(name, value)) or "$" in value:
             yield unset_secret(source, name)
         elif READ_AT_START.fullmatch(name):
             text = f"{name}={value} is not applied"
@@ -169,6 +170,11 @@ def _of_variables(declared: Declarations, modules: Sequence[str], given: Given) 
             text = f"{unset}: if the app needs it, add --env {shlex.quote(f'{name}={value}')}"
             public_text = text if _is_public(declared.folder, value) else unset
             yield Finding(Kind.VARIABLE, source, text, Remedy(container=Gain.VARIABLES), name, public_text)
+
+
+def required_variables(code: str) -> set[str]:
+    """Those that the code reads without a default."""
+    return set(re.findall(r"environ\[.(\w+).\]", code)) - {"PATH", "HOME"}
 
 
 def unset_secret(source: str, name: str) -> Finding:
@@ -187,8 +193,12 @@ def left_out_env_file(path: Path) -> Finding:
     return Finding(Kind.OTHER, "", text, subject=str(path))
 
 
-def unread_env_file(source: str, file: str) -> Finding:
-    return Finding(Kind.ENV_FILE, source, f"the variables in {file} are not set: add `--env-file`", subject=file)
+def unread_env_file(source: str, file: str, root: Path | None = None) -> Finding:
+    """`root`: the project's folder. A version is known to need the flag by the sentence's end."""
+    unset = f"the variables in {file} are not set"
+    if root is not None and not os.path.isfile(root / file):
+        unset = f"the project lacks {file}, so its variables are not set. If you create that file"
+    return Finding(Kind.ENV_FILE, source, f"{unset}: add `--env-file`", subject=file)
 
 
 def _of_recipe(folder: Folder, recipe: Recipe, given: Given) -> Iterator[Finding]:
@@ -207,7 +217,7 @@ def _of_recipe(folder: Folder, recipe: Recipe, given: Given) -> Iterator[Finding
             words = ("ADD" if "://" in origin else "COPY", origin, target)
             yield _quoting(folder, Kind.BUILD_STEP, source, words, fate, Gain.COMMANDS)
     for file in () if given.has_env_file else recipe.env_files:
-        yield unread_env_file(source, file)
+        yield unread_env_file(source, file, folder.root)
     if recipe.release:
         words, fate = ("release:", *recipe.release.split()), "is not run: that takes `--container --release`"
         yield replace(_quoting(folder, Kind.COMMAND, source, words, fate, Gain.COMMANDS), subject=RELEASE)
@@ -224,7 +234,8 @@ def _of_volumes(declared: Declarations) -> Iterator[Finding]:
     for recipe in declared.recipes:
         workdir = next((one.workdir for one in (recipe, *declared.recipes) if one.workdir != "/"), "/")
         for volume in recipe.volumes:
-            yield unmounted(recipe.source, volume, workdir, declared.folder.files, in_container=False)
+            if not mounted_code(recipe.source, volume, declared.folder.files):
+                yield unmounted(recipe.source, volume, workdir, declared.folder.files, in_container=False)
 
 
 def _is_renamed(folder: Folder, recipe: Recipe, origin: str, target: str) -> bool:

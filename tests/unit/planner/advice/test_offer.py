@@ -35,6 +35,7 @@ REMEDIES = {
     "stop_timeout_s": 60,
     "release": True,
     "fetch_only": ("org/small",),
+    "first_script": "app.py",
 }
 REQUEST = ["hello", "--param", "a=1"]
 
