@@ -537,6 +537,7 @@ def _with_settings(request: DeployRequest) -> tuple[DeployRequest, bool, Earlier
 async def _read_settings(
     request: DeployRequest, where: str | None, timeout_s: float
 ) -> tuple[DeployRequest, bool, Earlier | None, str]:
+    from idunno.client.containers.serving_python import with_serving_python
     from idunno.client.deploy.checking import port_refusals
     from idunno.client.deploy.container_choice import remembers_container, with_device
     from idunno.client.deploy.dropping import keep_options
@@ -546,7 +547,8 @@ async def _read_settings(
     from idunno.features.config.client import config_of
 
     async with await connect(where, timeout_s) as cluster:
-        request, kept_note = await keep_options(cluster, await with_device(cluster, request))
+        request = await with_serving_python(cluster, await with_device(cluster, request))
+        request, kept_note = await keep_options(cluster, request)
         config = await config_of(cluster, request.model)
         kept = await kept_files(cluster, request.model, config)
         has_container = not request.project.reset and await remembers_container(cluster, request.model)

@@ -31,6 +31,7 @@ class ProjectFlags(TypedDict):
     port: int
     python: str
     apt: tuple[str, ...]
+    rebuild: bool
     target: str
     build_args: dict[str, str | None]
     fetch: bool | None
@@ -56,6 +57,7 @@ def project_of(flags: ProjectFlags) -> ProjectOptions:
         port=flags["port"],
         python=flags["python"],
         apt=flags["apt"],
+        rebuild=flags["rebuild"],
         target=flags["target"],
         build_args=flags["build_args"],
         fetch=flags["fetch"],
@@ -98,7 +100,8 @@ def _build_args(ctx: click.Context, param: click.Parameter, given: tuple[str, ..
 PROJECT_HEADINGS: Final = {
     "Project": ("--web", "--route", "--requirements", "--group", "--extra", "--relax"),
     "Variables and network": ("--env", "--env-file", "--secret", "--network"),
-    "Container": ("--container", "--build-arg", "--target", "--command", "--release", "--port", "--python", "--apt"),
+    "Container": ("--container", "--command", "--release", "--port"),
+    "Build": ("--rebuild", "--build-arg", "--target", "--python", "--apt"),
     "Downloads": ("--fetch", "--fetch-only", "--warm"),
 }
 
@@ -142,6 +145,9 @@ project_options: Final = together(
         "--container/--no-container",
         default=None,
         help="Build the project's Dockerfile, or write one, and run that image. [default: as the last version]",
+    ),
+    click.option(
+        "--rebuild", is_flag=True, help="Pull the base image and install all packages again, without a cache."
     ),
     click.option(
         "--build-arg",

@@ -68,9 +68,21 @@ class ImageMaker:
             return await self._pulled(engine, plan.reference)
         project = f"{plan.options.model}.{plan.build.context.root.resolve().name}"
         built = await kept.enter_async_context(engine.building(project, self.scratch.name))
-        return await self._built(engine, plan.build, built)
+        if plan.options.rebuild:
+            await self._renew_bases(engine, plan.build)
+        return await self._built(engine, plan.build, built, ["--no-cache"] if plan.options.rebuild else [])
 
-    async def _built(self, engine: Engine, build: Build, built: BuiltImages) -> MadeImage:
+    async def _renew_bases(self, engine: Engine, build: Build) -> None:
+        """The engine's own `--pull` would fail for a base that no registry has."""
+        for base in build.bases():
+            try:
+                with self.progress.phase(build.masked(f"pulling {base} with {engine.name}"), build.masked) as on_line:
+                    await engine.pull(base, self._platform, self.deadline(SILENCE_S), on_line)
+            except InvalidArgument:  # if there is no local one either, the build says why
+                text = f"{base} could not be pulled, so the build uses the local one, which may lack security fixes"
+                self.progress.inform(build.masked(f"warning: {text}"))
+
+    async def _built(self, engine: Engine, build: Build, built: BuiltImages, flags: list[str]) -> MadeImage:
         what = f"building the image with {engine.name}"
         if engine.platform != self._platform:
             what += f", for the workers' {self._platform}, which it emulates slowly"
@@ -79,7 +91,7 @@ class ImageMaker:
             tempfile.TemporaryDirectory(dir=self.scratch) as inputs,
         ):
             fingerprint = await in_thread(build.digest)
-            arguments = await in_thread(build.prepare, Path(inputs))
+            arguments = [*flags, *await in_thread(build.prepare, Path(inputs))]
             if engine.name == PODMAN:
                 await in_thread(_adapt_to_podman, Path(inputs, "Dockerfile"), build)
             try:

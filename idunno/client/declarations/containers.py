@@ -10,6 +10,7 @@ from idunno.base.tasks import in_thread
 from idunno.client.connection.base import Base
 from idunno.client.containers.engine import find_engine
 from idunno.client.containers.images import archive_fingerprint
+from idunno.client.containers.serving_python import with_serving_python
 from idunno.client.deploy.containers import container_plan, stated_needs, version_fingerprint
 from idunno.client.deploy.request import DeployRequest
 from idunno.client.serving.stored import stored_bytes, stored_run_files
@@ -31,6 +32,7 @@ async def compare_container(
 ) -> tuple[str, bool, dict[str, str]]:
     """The fingerprint that the version would get, whether `stored` is that version, and its secrets
     as in FoundModel."""
+    request = await with_serving_python(client, request)
     with surveying():
         plan = await in_thread(in_this_survey(container_plan), resolved.path, request)
     launch = Launch() if stored is None else (await stored_run_files(client, stored)).launch

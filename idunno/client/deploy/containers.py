@@ -14,6 +14,7 @@ from idunno.base.tasks import in_thread
 from idunno.client.connection.base import Base
 from idunno.client.containers.images import ImageMaker
 from idunno.client.containers.progress import Progress
+from idunno.client.containers.rebuilding import with_base_record, without_build
 from idunno.client.containers.scratch import scratch_folder
 from idunno.client.deploy.container_choice import path_of, remembered_note
 from idunno.client.deploy.dropping import announce_dropped, find_dropped
@@ -45,6 +46,7 @@ from idunno.planner.projects.sending import CREDENTIALS, summary
 from idunno.planner.projects.survey import in_this_survey
 from idunno.planner.runs.dropped import Dropped
 from idunno.planner.runs.spec import RecordedFlags, run_spec
+from idunno.scheduler.api.applications import StoredModel
 
 
 def container_plan(path: str | Path, request: DeployRequest, expected: Iterable[Path] = ()) -> ContainerPlan:
@@ -104,13 +106,14 @@ async def find_container(
         if other != architecture:  # some workers may have it
             await machines.check(client, request.model, StatedNeeds(container=other).before(needs))
 
-    for text in _build_notes(plan.build) if plan.build else ():
-        listener.inform(text)
-    scratch = copies.enter_context(scratch_folder())
-    progress = Progress(listener.inform, listener.building)
-    known = await _unneeded_layers(client, request)
-    maker = ImageMaker(architecture, scratch, progress, client._deadline, check_architecture, known)
-    made = await maker.make(plan, copies)
+    scratch, serving = copies.enter_context(scratch_folder()), await serving_version(client, request.model)
+    if (made := await without_build(client, serving, plan, architecture, scratch, listener.inform)) is None:
+        for text in _build_notes(plan.build) if plan.build else ():
+            listener.inform(text)
+        progress = Progress(listener.inform, listener.building)
+        known = await _unneeded_layers(client, serving, request)
+        maker = ImageMaker(architecture, scratch, progress, client._deadline, check_architecture, known)
+        made = await with_base_record(await maker.make(plan, copies), plan, listener.inform)
     if made.image.size > LARGE_IMAGE_BYTES:
         await client._check_upgraded(LARGE_IMAGES_SINCE, f"an image of more than {LARGE_IMAGE_BYTES / 1e9:g} GB")
     has_cuda = any(line.startswith("CUDA_VERSION=") for line in made.image.config.env or ())
@@ -120,9 +123,8 @@ async def find_container(
     return found, await in_thread(version_fingerprint, plan, made.fingerprint), dropped, plan.build
 
 
-async def _unneeded_layers(client: Base, request: DeployRequest) -> KnownLayers:
+async def _unneeded_layers(client: Base, serving: StoredModel | None, request: DeployRequest) -> KnownLayers:
     """None for a version with fetched files, whose place depends on the paths in all layers."""
-    serving = await serving_version(client, request.model)
     if request.project.fetches or has_fetched(serving) or export_at(path_of(request)):
         return {}
     return await known_layers(client, serving)

@@ -99,6 +99,7 @@ class Models(Base):
         port: int = 0,
         python: str = "",
         apt: Sequence[str] = (),
+        rebuild: bool = False,
         target: str = "",
         build_args: Mapping[str, str | None] | None = None,
         arguments: Sequence[str] = (),
@@ -133,6 +134,9 @@ class Models(Base):
         its server, and `port` is where that listens. `arguments` go to the image's entry point, in
         place of its CMD. `target` is the Dockerfile's stage to build, and `build_args` has values
         for its ARGs, where None takes one from the environment: see `idunno docs containers`.
+
+        Where idunno writes the Dockerfile, a change of code keeps the serving version's packages,
+        and needs no engine. `rebuild=True` pulls the base image and installs all packages again.
 
         With `release=True`, a container runs the `release` line of the project's Procfile at every
         start, before its server. A redeploy reads that line again, until `release=False`.
@@ -226,6 +230,7 @@ class Models(Base):
                 port=port,
                 python=python,
                 apt=as_names(apt),
+                rebuild=rebuild,
                 target=target,
                 build_args=as_build_args(build_args),
                 arguments=as_names(arguments),

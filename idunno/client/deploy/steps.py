@@ -6,6 +6,7 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 
 from idunno.client.connection.base import DEPLOY_S, Base
+from idunno.client.containers.serving_python import with_serving_python
 from idunno.client.deploy.announcing import announce_plan
 from idunno.client.deploy.checking import check_arguments, check_ports, check_request
 from idunno.client.deploy.container_choice import with_device
@@ -27,7 +28,7 @@ from idunno.scheduler.api.calls import ModelInfo
 async def run_deploy(client: Base, request: DeployRequest, listener: Listener) -> ModelInfo:
     """Deploy a version, and wait until it is ready. Raises as `Cluster.deploy` does."""
     check_arguments(request)
-    request = await with_device(client, with_locality(client, request))
+    request = await with_serving_python(client, await with_device(client, with_locality(client, request)))
     with surveying():
         request, kept = await keep_options(client, request)
         if kept:

@@ -34,7 +34,9 @@ def with_files(project: Project, fetched: FetchedFiles, scratch: Path) -> FoundM
     if found.image is None:
         _check_kinds(project, index)
         return replace(found, findings=unfetched(found.findings, index.files))
-    if set(index.archives) <= set(digests_of(found.image.config_bytes)):  # it is an export, or there are none
+    if set(index.archives) <= set(digests_of(found.image.config_bytes)):  # it has them already, or there are none
+        if index.archives:
+            _check_kinds(project, index)
         return replace(found, fetched=FetchedFiles(index))
 
     image, restoring = with_fetched_layers(found.image, project.layers, index, scratch)

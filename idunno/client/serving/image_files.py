@@ -20,7 +20,7 @@ from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.images.config import slow_transfer_s
 from idunno.models.images.image import KnownLayers, Layer, SavedImage
-from idunno.models.images.paths import LAYER_LIST_PATH, config_path, layer_path
+from idunno.models.images.paths import BASE_RECORD_PATH, LAYER_LIST_PATH, config_path, layer_path
 from idunno.models.kinds import size_text
 from idunno.scheduler.api.applications import StoredModel
 from idunno.scheduler.api.calls import FileVersion
@@ -62,6 +62,8 @@ class ImageUpload:
             self._folder + config_path(image.id): image.config_bytes,
             self._folder + LAYER_LIST_PATH: msgspec.json.encode(image.layers),
         }
+        if image.base_record:
+            self._documents[self._folder + BASE_RECORD_PATH] = image.base_record
 
     async def store(self, inform: Callable[[str], None], progress: Progress | None) -> list[FileVersion]:
         """Send what this user has not stored yet. Raises NoRoom before that, if the disks are too

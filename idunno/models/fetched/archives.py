@@ -30,6 +30,7 @@ class Added:
     link: str = ""  # the target of a symbolic link
     mode: int = 0o755
     owner: tuple[int, int] = (0, 0)  # the user and the group, in a container
+    modified_s: int = MODIFIED_S
 
     @property
     def is_folder(self) -> bool:
@@ -81,7 +82,7 @@ def write_archive(members: Iterable[Added], folder: Path) -> Archive:
 
 def _tar_pieces(members: Iterable[Added]) -> Iterator[bytes]:
     for member in sorted(members, key=lambda one: one.path):
-        yield _header(member)
+        yield header_of(member).tobuf(tarfile.PAX_FORMAT, "utf-8")
         written = 0
         for piece in member.pieces():
             written += len(piece)
@@ -92,12 +93,12 @@ def _tar_pieces(members: Iterable[Added]) -> Iterator[bytes]:
     yield bytes(tarfile.RECORDSIZE)  # so it is no small file, which has no blocks to reuse
 
 
-def _header(member: Added) -> bytes:
+def header_of(member: Added) -> tarfile.TarInfo:
     header = tarfile.TarInfo(member.path)
-    header.size, header.mode, header.mtime = member.size, member.mode, MODIFIED_S
+    header.size, header.mode, header.mtime = member.size, member.mode, member.modified_s
     header.uid, header.gid = member.owner
     if member.link:
         header.type, header.linkname = tarfile.SYMTYPE, member.link
     elif member.is_folder:
         header.type = tarfile.DIRTYPE
-    return header.tobuf(tarfile.PAX_FORMAT, "utf-8")
+    return header

@@ -35,6 +35,7 @@ class Container(msgspec.Struct, frozen=True, omit_defaults=True):
     has_init: bool = False
     shm_bytes: int = 0  # only for a warning: /dev/shm follows the memory limit
     path_words: tuple[str, ...] = ()  # as in Signature, from the sources of its build; release 0.7.0 ignores them
+    python: str = ""  # that of a written Dockerfile, which the next build keeps; release 0.7.0 records none
 
 
 def flag_words(flag: tuple[str, str]) -> tuple[str, ...]:

@@ -58,6 +58,7 @@ class SavedImage:
     layers: tuple[Layer, ...]  # each once, in the order in which they are read fastest
     open: Opener = field(repr=False)
     export: Path | None = None  # its archive, if that is deleted after the upload
+    base_record: bytes = field(default=b"", repr=False)  # its version stores this at BASE_RECORD_PATH
 
     @classmethod
     def of(cls, config_bytes: bytes, layers: Sequence[Layer], opener: Opener) -> SavedImage:

@@ -123,6 +123,13 @@ class Build:
             settings.append((self.procfile.release, " ".join(self.procfile.command)))
         return blake3(ascii((text, choices, self.context.digest(), *settings)).encode()).hexdigest(16)
 
+    def bases(self) -> list[str]:
+        """The images of registries that its stages begin with, or copy from."""
+        dockerfile = Dockerfile("", self.text, self.inputs.arguments)
+        sources = dict.fromkeys(name for stage in dockerfile.needed_for(self.inputs.target) for name in stage.sources)
+        images = [name for name in sources if dockerfile.stage(name) is None]
+        return [name for name in images if name != "scratch" and not name.startswith("localhost/")]
+
     def prepare(self, scratch: Path) -> list[str]:
         """Fill a private folder, and return the arguments of `build`. Raises OSError."""
         dockerfile, context = scratch / "Dockerfile", scratch / "context"

@@ -56,6 +56,13 @@ class BuildContext:
                 hasher.update(ascii((name, status.st_mode & stat.S_IXUSR, file_digest(self.root / name))).encode())
         return hasher.hexdigest()
 
+    def has_changed(self) -> bool:
+        """Whether a file was edited or removed since the scan."""
+        try:
+            return any(_version(self.entries[name]) != _version((self.root / name).lstat()) for name in self.files())
+        except FileNotFoundError:
+            return True
+
     def copy_to(self, target: Path) -> None:
         """Keeps modes, times and links."""
         target.mkdir()
@@ -73,6 +80,10 @@ class BuildContext:
             (target / name).touch()
         for name in reversed(folders):
             shutil.copystat(self.root / name, target / name)
+
+
+def _version(status: os.stat_result) -> tuple[int, int, int]:
+    return status.st_size, status.st_mtime_ns, status.st_mode
 
 
 def _link_or_copy(source: Path, target: Path) -> None:

@@ -67,6 +67,7 @@ def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint
         has_init=settings.has_init,
         shm_bytes=settings.shm_bytes,
         path_words=route_words(build.context.root, build.context.files()) if build and image else (),
+        python=build.written.parts.python if build and build.written else "",
     )
     workers, differences = start.workers(), start.differences({*_supplied(plan), *start.secrets})
     if (old := plan.exported) is not None and old.container is not None:  # it knows more than its image says

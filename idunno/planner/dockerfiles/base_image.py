@@ -30,7 +30,8 @@ _RUNS_PROGRAMS: Final = re.compile(r"subprocess|\bos\.(system|popen)\(|\bwhich\(
 
 
 def choose_python(project: Project, serving: Serving, listing: Listing) -> str:
-    """Of the releases that the project allows, the nearest to this one. Raises InvalidArgument."""
+    """Of the releases that the project allows, the nearest to the serving version's, or else to
+    this one. Raises InvalidArgument."""
     if given := project.options.python:
         if not re.fullmatch(r"3\.[0-9]{1,2}(\.[0-9]{1,2})?", given):
             raise InvalidArgument(f"--python takes a version such as 3.12, not {given[:40]!r}")
@@ -41,7 +42,9 @@ def choose_python(project: Project, serving: Serving, listing: Listing) -> str:
     implied = {name: ">=3.12" for name in serving.modules if has_newer_syntax(project.folder, name)}
     implied |= dict(_limits_of_pins(listing.requirements))
 
-    allowed = [f"3.{minor}" for minor in sorted(_MINORS, key=lambda minor: abs(minor - sys.version_info.minor))]
+    own, kept = f"3.{sys.version_info.minor}", project.options.serving_python
+    nearest = numbers_of(kept or own)[1]
+    allowed = [f"3.{minor}" for minor in sorted(_MINORS, key=lambda minor: abs(minor - nearest))]
     reason = ""
     for source, wanted in (declared | implied).items():
         if narrowed := [one for one in allowed if pythons.allows(wanted, one)]:
@@ -51,6 +54,8 @@ def choose_python(project: Project, serving: Serving, listing: Listing) -> str:
             project.warn(f"{source}: its Python {wanted} is not used: `--python` chooses the version")
     if reason:
         project.notes.append(f"it gets Python {allowed[0]}, because of {reason}; `--python` changes that")
+    elif allowed[0] != own:
+        project.notes.append(f"it keeps Python {kept} of the serving version; `--python` changes that")
     return allowed[0]
 
 

@@ -41,6 +41,8 @@ class Installation:
 
     before: list[str] = field(default_factory=list)
     after: list[str] = field(default_factory=list)
+    inputs: list[str] = field(default_factory=list)
+    """The files and folders that are copied before the code."""
     lists: dict[str, bytes] = field(default_factory=dict)
     withheld: list[str] = field(default_factory=list)
     """The project's files that have credentials."""
@@ -108,6 +110,7 @@ def _environment(needed: Sequence[str]) -> str:
 
 def _by_tool(listing: Listing, done: Installation) -> list[str]:
     done.before += syntax.copy(listing.copied)
+    done.inputs += listing.copied
     command = shlex.join([listing.tool, *listing.arguments])
     directory = posixpath.dirname(listing.copied[0])
     return [f"cd {shlex.quote(in_app(directory))}", command] if directory else [command]
@@ -133,6 +136,7 @@ def _by_pip(project: Project, listing: Listing, done: Installation) -> list[str]
     if not words:
         return []
     done.before += syntax.copy(copied)
+    done.inputs += copied
     command = shlex.join(["pip", "install", *(["--find-links", WHEELS] if WHEELS in copied else []), *words])
     if preferred := ", ".join(listing.preferred):
         project.notes.append(f"for its older packages or code, it gets {preferred} if that resolves: a pin makes sure")

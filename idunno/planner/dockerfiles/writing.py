@@ -19,10 +19,11 @@ from idunno.models.known.credentials import is_credential, redacted
 from idunno.planner.dockerfiles import libraries, syntax
 from idunno.planner.dockerfiles.base_image import choose_python, has_only_wheels, system_packages
 from idunno.planner.dockerfiles.index_access import INDEX, IndexAccess, index_access
-from idunno.planner.dockerfiles.installing import READ_INDEX, installation, run_with_index
+from idunno.planner.dockerfiles.installing import READ_INDEX, Installation, installation, run_with_index
 from idunno.planner.dockerfiles.layers import data_layers, other_names
 from idunno.planner.dockerfiles.listing import Listing, list_packages
 from idunno.planner.dockerfiles.manifests import manifest_of
+from idunno.planner.dockerfiles.parts import CodeCopy, Parts, has_mutable_url
 from idunno.planner.dockerfiles.ports import expected_port
 from idunno.planner.dockerfiles.project import Project
 from idunno.planner.dockerfiles.serving import Serving, choose_serving
@@ -66,6 +67,7 @@ class WrittenDockerfile:
     """As in Installation."""
     port: str
     """Where its server is expected, or "". It is not in the text, which the fingerprint covers."""
+    parts: Parts
 
     @property
     def portable_text(self) -> str:
@@ -102,20 +104,21 @@ def _written(project: Project) -> WrittenDockerfile:
     withheld = [name for name in packages.withheld if name in project.context]
     layers = data_layers(project.context, withheld)
     apart = [*withheld, *(name for layer in layers for name in layer)]
-    code = _code_by_name(project, apart)
+    code = _code_copy(project, apart)
 
-    lines = [
-        *([] if code else _code_stage(base, apart)),
+    before = [
         f"FROM {base}",
         "ENV PYTHONUNBUFFERED=1 PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_ROOT_USER_ACTION=ignore",
         *_system_layer(debian, access),
         syntax.workdir(""),
         *packages.before,
-        *(line for layer in layers for line in syntax.copy(layer)),
-        *(code or [f"COPY --from=code {APP} ."]),
-        *packages.after,
-        *_start(project, serving, listing, access),
     ]
+    data = [line for layer in layers for line in syntax.copy(layer)]
+    copies, after = _code_lines(code), [*packages.after, *_start(project, serving, listing, access)]
+    lines = [*(_code_stage(base, apart) if code.without else ()), *before, *data, *copies, *after]
+    instructions = _OF_THIS_MACHINE.sub("", "\n".join([*before, *after]))
+    obstacle = _obstacle(listing, packages, after)
+    parts = Parts(python, instructions, packages.inputs, layers, code, len(copies) + len(after), obstacle)
     if withheld:
         project.notes.append(f"{some_of(withheld)} has credentials, so pip reads it, but the image does not have it")
     findings = [*project.findings, *_differences(project, serving)]
@@ -130,24 +133,38 @@ def _written(project: Project) -> WrittenDockerfile:
         serving,
         packages.in_fingerprint,
         expected_port(project, serving),
+        parts,
     )
 
 
-def _code_by_name(project: Project, apart: list[str]) -> list[str]:
-    """Copies all other files, since only recent builders have `COPY --exclude`. Empty if they are
-    too many, or COPY would misread a name or follow a link."""
+def _obstacle(listing: Listing, packages: Installation, after: list[str]) -> str:
+    """As in Parts."""
+    if packages.after:
+        return "the project is installed as a package"
+    if any(line.startswith("RUN ") for line in after):
+        return "a step of its build runs the project's code"
+    return "it installs from a URL without a hash or a commit id" if has_mutable_url(listing) else ""
+
+
+def _code_copy(project: Project, apart: list[str]) -> CodeCopy:
+    """Names all other files, since only recent builders have `COPY --exclude`, unless they are too
+    many, or COPY would misread a name or follow a link."""
     if not apart:
-        return ["COPY . ."]
+        return CodeCopy()
     names, folder = other_names(project.context, apart), project.folder
     if len(names) > NAMED_MAX or any(not syntax.can_copy(one) or (folder.root / one).is_symlink() for one in names):
-        return []
+        return CodeCopy(without=apart)
     without_files = folder.folders - {one for name in project.context for one in parents(name)}
     copied = tuple(one for one in (*names, *apart) if one.endswith("/"))
-    empty = sorted(in_app(one) for one in without_files if not one.startswith(copied))
-    if len(empty) > NAMED_MAX:
-        return []
-    made = [syntax.run([shlex.join(["mkdir", "-p", *empty])])] if empty else []
-    return [*made, *syntax.copy(names)]
+    empty = sorted(one for one in without_files if not one.startswith(copied))
+    return CodeCopy(names, empty_folders=empty) if names and len(empty) <= NAMED_MAX else CodeCopy(without=apart)
+
+
+def _code_lines(code: CodeCopy) -> list[str]:
+    if not code.names:
+        return [f"COPY --from=code {APP} ." if code.without else "COPY . ."]
+    made = [syntax.run([shlex.join(["mkdir", "-p", *map(in_app, code.empty_folders)])])] if code.empty_folders else []
+    return [*made, *syntax.copy(code.names)]
 
 
 def _code_stage(base: str, apart: list[str]) -> list[str]:

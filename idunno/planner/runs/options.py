@@ -100,6 +100,10 @@ class ProjectOptions:
     python: str = ""
     apt: tuple[str, ...] = ()
     """These two are for a Dockerfile that idunno writes."""
+    serving_python: str = ""
+    """That of the serving version, which such a Dockerfile keeps if the project allows it."""
+    rebuild: bool = False
+    """Whether the image is built anew, without any earlier layer."""
     target: str = ""
     build_args: Mapping[str, str | None] = field(default_factory=dict, repr=False)
     """These two are for the project's own Dockerfile. None: the value is the environment's."""
@@ -178,6 +182,8 @@ class ProjectOptions:
         if self.container:
             flags.append(("--container",))
         flags += map(flag_words, self.container_flags())
+        if self.rebuild:
+            flags.append(("--rebuild",))
         if self.fetch:
             flags.append(("--fetch",))
         flags += [("--fetch-only", name) for name in self.fetch_only]
