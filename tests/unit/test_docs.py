@@ -6,7 +6,7 @@ import runpy
 from functools import cache
 from pathlib import Path
 
-from idunno.cli.commands.docs import locate, pages
+from idunno.cli.commands.docs import locate, pages, section
 from idunno.ipc.spawn import INHERITED
 from idunno.models.requirements import pip_settings
 
@@ -33,6 +33,17 @@ def test_the_index_lists_every_page():
     listed = re.findall(r"\]\(([\w/-]+?)(?:/index)?\.md", texts()["docs/index.md"])
     expected = {name for name, path in pages().items() if path.suffix == ".md" and "/decisions/" not in name}
     assert expected - set(listed) == {"index"}
+
+
+def test_the_page_on_features_describes_each_and_names_parts_that_exist():
+    package = ROOT / "idunno"
+    page = section(texts()["docs/internals/features.md"], "features")
+    rows = re.findall(r"(?m)^\| `(\w+)` \| .+ \| (.+) \|$", page)
+    folders = [path.parent.name for path in package.glob("features/*/__init__.py")]
+    assert sorted(name for name, _ in rows) == sorted(folders)
+    cited = [path for _, parts in rows for path in re.findall(r"`(\w+/[\w/.]*)`", parts)]
+    paths = [package / path.replace("state_machine/", "coordinator/state_machine/") for path in cited]
+    assert [path for path in paths if not path.exists()] == []
 
 
 def test_every_cited_path_exists():
