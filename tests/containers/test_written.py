@@ -21,7 +21,7 @@ from typing import Any
 import pytest
 
 from idunno.planner.builds.build import plan_build
-from idunno.planner.dockerfiles import installing, tools
+from idunno.planner.dockerfiles import tools
 from idunno.planner.runs.options import ProjectOptions
 from tests.cluster.harness import Cluster, CommandFailed, free_ports
 from tests.containers.engine import Engine, write_files
@@ -241,7 +241,7 @@ def test_the_cpu_build_of_torch_is_preferred(
     engine: Engine, index: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_reachable: bool
 ) -> None:
     address = index if is_reachable else f"127.0.0.1:{free_ports(1)}"
-    monkeypatch.setattr(installing, "TORCH_INDEX", f"http://{address}/cpu")
+    monkeypatch.setenv("IDUNNO_TORCH_INDEX", f"http://{address}/cpu")
     build(engine, tmp_path / "build", {"app.py": "import torch", "requirements.txt": "torch==2.0"})
     assert engine.podman("run", "--rm", NAME).strip() == ("2.0+cpu" if is_reachable else "2.0")
 

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import posixpath
+import shlex
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Final
 
-from idunno.models.findings import Finding, Gain
+from idunno.models.findings import Finding, Gain, Kind
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.repositories import Choices
 from idunno.planner.advice.carrying import carried_findings
@@ -19,6 +22,9 @@ from idunno.planner.projects.find import find_project
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.runs.supplied import unsupplied
 
+OF_A_RUN: Final = (Kind.REFUSED_CALL, Kind.CHANGED_FILES)
+"""These also hold for another plan: a container has no more network than the sandbox."""
+
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
@@ -30,6 +36,21 @@ class Attempt:
     guesses: Sequence[Finding] = ()  # from its code, and from its `docker run` line
     findings: Sequence[Finding] = ()  # of its plan, and of its run
     candidate: Candidate | None = None  # its own Dockerfile
+
+
+def with_first_script(attempt: Attempt) -> Attempt:
+    """With a `--command` that first runs the script that a finding asks for. It is planned anew,
+    since that script has needs of its own. Raises InvalidArgument, OSError."""
+    script = next(filter(None, (one.remedy.first_script for one in attempt.findings)), "")
+    if not script or attempt.build is None or attempt.build.written is None:
+        return attempt
+    serving = attempt.build.written.serving
+    steps = [f"python {shlex.quote(posixpath.relpath(script, serving.directory or '.'))}", serving.line]
+    if serving.directory:
+        steps.insert(0, f"cd {shlex.quote(serving.directory)}")
+    planned = plan_attempt(replace(attempt.options, command=" && ".join(steps), web=""))
+    observed = [one for one in attempt.findings if one.kind in OF_A_RUN]
+    return replace(planned, findings=[*planned.findings, *observed])
 
 
 def plan_attempt(

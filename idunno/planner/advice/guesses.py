@@ -24,6 +24,7 @@ from idunno.planner.builds.build import Build
 from idunno.planner.builds.started_code import started_code
 from idunno.planner.dockerfiles.libraries import PROGRAMS
 from idunno.planner.needs.code import Code
+from idunno.planner.needs.databases import database_servers, lacking_drivers
 from idunno.planner.needs.downloads import Download, downloads_of, narrowed_to_defaults
 from idunno.planner.needs.environment import environment_of
 from idunno.planner.needs.kept_files import kept_paths
@@ -60,7 +61,7 @@ def guesses_for(options: ProjectOptions, found: FoundModel, build: Build | None)
         if len(found.modules) > MODULES_MAX:
             return
         code, directory = Code.of_version(found, options.variables), found.run_files.launch.directory
-        yield from _of_sandbox(found, code)
+        yield from _of_sandbox(found, code, _environment(options, found, None))
     else:
         return
     has_fetched = options.fetches or found.fetched is not None
@@ -74,8 +75,10 @@ def guesses_for(options: ProjectOptions, found: FoundModel, build: Build | None)
         for call in code.calls(HUB_CLIENTS)[:1]:
             text = f"with fetched files, {call.name} is refused: {ONLINE}"
             yield Finding(Kind.GUESS, call.file, text, Remedy(ports=(HTTPS,), env=((OFFLINE_VARIABLE, "0"),)))
-    yield from _of_services(options, found, code)
-    yield from _of_files(options, code, directory, _environment(options, found, build))
+    environment = _environment(options, found, build)
+    yield from _of_services(options, found, code, _package_lists(found, build))
+    yield from _of_database_servers(options, code, environment)
+    yield from _of_files(options, code, directory, environment)
 
 
 def _of_streamlit(build: Build, code: Code) -> Iterator[Finding]:
@@ -110,20 +113,34 @@ def _of_own_image(build: Build, code: Code) -> Iterator[Finding]:
             yield Finding(Kind.GUESS, file, text)
 
 
-def _of_sandbox(found: FoundModel, code: Code) -> Iterator[Finding]:
+def _of_sandbox(found: FoundModel, code: Code, environment: Mapping[str, str]) -> Iterator[Finding]:
     for program in programs_of(code):
         text = f"it may run {program.name}, but the sandbox starts no programs"
         yield Finding(Kind.GUESS, program.file, text, Remedy(container=Gain.PROGRAMS))
-    file = next((one for one in found.files if one.name == REQUIREMENTS), None)
-    if file is None:  # it uses the worker's packages
+    if (listed := _requirements(found)) is None:  # it uses the worker's packages
         return
-    listed = list(lines_of(file.path.read_bytes() if file.path else file.content))
     lacking = [*implied_packages(code, listed), *spacy_models(code, listed)]
+    lacking += lacking_drivers(code, environment, listed)
     if any(one.kind == Kind.UNLISTED_IMPORTS for one in found.noted):
         lacking += _unlisted_imports(code, set(map(name_of, listed)))
     if lacking:
         text = f"it may need {some_of(sorted(set(lacking)), 10)}, which its list of packages lacks"
         yield Finding(Kind.GUESS, "", text, Remedy(container=Gain.IMPLIED))
+
+
+def _requirements(found: FoundModel) -> list[str] | None:
+    file = next((one for one in found.files if one.name == REQUIREMENTS), None)
+    if file is None:
+        return None
+    return list(lines_of(file.path.read_bytes() if file.path else file.content))
+
+
+def _package_lists(found: FoundModel, build: Build | None) -> str:
+    """A text that names the packages of its version."""
+    if build is None:
+        return " ".join(_requirements(found) or ())
+    folder = build.project.folder
+    return " ".join([build.text, *(folder.text(name) for name in folder.files if name.endswith(REQUIREMENTS))])
 
 
 def _unlisted_imports(code: Code, listed: set[str]) -> list[str]:
@@ -188,8 +205,16 @@ def _of_spare_models(code: Code) -> Iterator[Finding]:
         yield Finding(Kind.GUESS, "", text, Remedy(fetch_only=only))
 
 
-def _of_services(options: ProjectOptions, found: FoundModel, code: Code) -> Iterator[Finding]:
-    services, ports = services_of(code), {*options.access.ports, *options.config.network}
+def _of_database_servers(options: ProjectOptions, code: Code, environment: Mapping[str, str]) -> Iterator[Finding]:
+    for product, port, file in dict.fromkeys(database_servers(code, environment)):
+        if port not in (*options.access.ports, *options.config.network):
+            how = f"run one where the workers can reach it, and add `--network {port}`"
+            text = f"its database is {product.name}, whose server idunno does not start: {how}"
+            yield Finding(Kind.GUESS, file, text, Remedy(ports=(port,)))
+
+
+def _of_services(options: ProjectOptions, found: FoundModel, code: Code, packages: str) -> Iterator[Finding]:
+    services, ports = services_of(code, packages), {*options.access.ports, *options.config.network}
     linked = {(link.host, link.port) for link in links_in(options.config.links)}
     for name, port, file in services:
         if (port in ports or (name.lower(), port) in linked) if port else (ports or linked):

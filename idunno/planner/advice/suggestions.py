@@ -1,6 +1,7 @@
 # Finds the `--container` command that gives a project what it lacks in the sandbox.
 #
 # Rule 1: a command is suggested only if its build can be planned, and it serves the same app.
+# Rule 2: no command is suggested that is known to fail.
 from __future__ import annotations
 
 import logging
@@ -10,10 +11,10 @@ import shlex
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from idunno.base.errors import InvalidArgument
-from idunno.models.findings import Finding, Gain, offers_in
+from idunno.models.findings import Finding, Gain, Kind, offers_in
 from idunno.models.hosted.containers import RELEASE
 from idunno.models.known import pythons
 from idunno.models.known.imports import MODULES
@@ -30,11 +31,15 @@ from idunno.planner.dockerfiles.writing import write_dockerfile
 from idunno.planner.packages.choosing import LISTS
 from idunno.planner.projects import apps
 from idunno.planner.projects.commands import recipes_in
+from idunno.planner.projects.readme import readme_packages
 from idunno.planner.projects.services import folder_for
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts.recipes import Recipe
 
 log = logging.getLogger("idunno.client")
+
+_MAY_BRING_MODULES: Final = (Gain.PYTHON, Gain.ANY_PACKAGES, Gain.COMMANDS, Gain.OWN_SERVER)
+"""With these, an image has other packages than the sandbox, or starts in another way."""
 
 
 class Suggestion(NamedTuple):
@@ -108,7 +113,24 @@ def _with_written_dockerfile(options: ProjectOptions, lacks: Sequence[Finding]) 
         if options.web or all(one.remedy.container != Gain.OWN_SERVER for one in lacks):
             return None
         return Suggestion([Gain.OWN_SERVER], [plan_attempt(options.taking(one)) for one in offers_in(error.findings)])
+    if _lacks_its_model(planned) or _lacks_the_same_module(planned, lacks):
+        return None
     return Suggestion(gains, [planned]) if (gains := _gains(planned, lacks)) else None
+
+
+def _lacks_its_model(planned: Attempt) -> bool:
+    return any(one.kind == Kind.MODEL_STORE and not one.remedy.first_script for one in planned.findings)
+
+
+def _lacks_the_same_module(planned: Attempt, lacks: Sequence[Finding]) -> bool:
+    """Whether the sandbox has failed for a module that the written image does not get either."""
+    if planned.build is None or planned.build.written is None:
+        return False
+    folder, serving = planned.build.project.folder, planned.build.written.serving
+    if not any(one.remedy.container == Gain.IMPORTED and not _is_supplied(one, planned) for one in lacks):
+        return False
+    has_other_packages = serving.recipe.build_steps or readme_packages(folder, serving.places)
+    return not has_other_packages and set(_gains(planned, lacks)).isdisjoint(_MAY_BRING_MODULES)
 
 
 def _gains(planned: Attempt, lacks: Sequence[Finding]) -> list[str]:

@@ -15,7 +15,7 @@ from idunno.models.findings import Finding, Gain, Kind, Offer, Remedy, findings_
 from idunno.models.hosted.changed_files import is_within
 from idunno.models.hosted.links import links_in
 from idunno.models.hosted.web import WEB
-from idunno.planner.advice.attempts import Attempt, plan_attempt
+from idunno.planner.advice.attempts import OF_A_RUN, Attempt, plan_attempt, with_first_script
 from idunno.planner.advice.carrying import carried_options
 from idunno.planner.advice.gpu_offers import gpu_build, with_gpus
 from idunno.planner.advice.suggestions import plan_candidate, suggest
@@ -36,6 +36,7 @@ class WholeCommand:
     gains: Sequence[str] = ()  # of a container that it adds
     links: Sequence[str] = ()
     other_dockerfiles: Sequence[str] = ()
+    stop_timeout_s: int = 0  # 0: the setting stays as it is
 
     def remaining(self) -> list[Finding]:
         """The findings of its plan that it does not end."""
@@ -43,17 +44,19 @@ class WholeCommand:
         carried = [one for one in self.attempt.guesses if one.kind != Kind.GUESS]
         volumes = (*options.config.volumes, *self.volumes)
         config = msgspec.structs.replace(options.config, env=options.variables, volumes=volumes)
+        config = msgspec.structs.replace(config, stop_timeout=self.stop_timeout_s or config.stop_timeout)
         findings = unsupplied([*carried, *self.attempt.findings], config, options.model)
         if options.env_file is None:
             return findings
         return [one for one in findings if one.kind != Kind.ENV_FILE and one.subject != str(options.env_file)]
 
     def lines(self) -> list[str]:
-        if not (self.volumes or self.links):
-            return [self.options.deploy_command()]
-        cluster = OTHER_WORDS.get()[:2] if OTHER_WORDS.get()[:1] == ("--cluster",) else ()
         flags = [word for path in self.volumes for word in ("--volume", path)]
         flags += [word for link in self.links for word in ("--link", link)]
+        flags += ["--stop-timeout", str(self.stop_timeout_s)] if self.stop_timeout_s else []
+        if not flags:
+            return [self.options.deploy_command()]
+        cluster = OTHER_WORDS.get()[:2] if OTHER_WORDS.get()[:1] == ("--cluster",) else ()
         setting = shlex.join(["idunno", "config", self.options.model, *cluster, *flags])
         return [f"  {setting}", self.options.deploy_command()]
 
@@ -137,23 +140,34 @@ def _in_a_container(attempt: Attempt, lacks: Sequence[Finding]) -> list[WholeCom
 
 
 def _with_refusals(planned: Attempt, attempt: Attempt, lacks: Sequence[Finding]) -> Attempt:
-    """A container has no more network than the sandbox, and its own build may download."""
-    refusals = [one for one in attempt.findings if one.kind in (Kind.REFUSED_CALL, Kind.CHANGED_FILES)]
+    """Without the guesses on the other plan, since this one's build may download."""
+    refusals = [one for one in attempt.findings if one.kind in OF_A_RUN]
     return replace(planned, findings=[*planned.findings, *refusals, *(one for one in lacks if one.remedy.links)])
 
 
 def completed(attempt: Attempt) -> WholeCommand:
-    """With the remedies of its findings."""
+    """With the remedies of its findings. Raises InvalidArgument, OSError."""
+    attempt = with_first_script(attempt)
     findings = [*attempt.findings, *attempt.guesses]
     options = carried_options(attempt.candidate, attempt.options) if attempt.candidate else attempt.options
     is_on_gpu = attempt.build is not None and attempt.build.project.folder.gpus
     for finding in findings:
         options = _with_remedy(options, _without_fetch(finding.remedy) if is_on_gpu else finding.remedy)
-    if attempt.found is not None:
-        options = replace(options, env_file=options.env_file or attempt.found.unused_env_file)
-    if volumes := _new_volumes(options, [one.remedy for one in _deciding_volumes(attempt, findings)]):
+    options = replace(options, env_file=options.env_file or _env_file(attempt))
+    # A volume would hide the next version of a database that is only read.
+    if volumes := _new_volumes(options, [one.remedy for one in findings if one.kind != Kind.DATABASE]):
         options = _without_counts(options)
-    return WholeCommand(options, volumes, attempt, links=_new_links(options, findings))
+    stop_timeout_s = max((one.remedy.stop_timeout_s for one in findings), default=0)
+    return WholeCommand(options, volumes, attempt, links=_new_links(options, findings), stop_timeout_s=stop_timeout_s)
+
+
+def _env_file(attempt: Attempt) -> Path | None:
+    """The one that is left out, or else one that Compose or a platform names."""
+    if attempt.found is not None and attempt.found.unused_env_file:
+        return attempt.found.unused_env_file
+    root = attempt.build.project.folder.root if attempt.build else attempt.options.folder
+    named = (root / one.subject for one in attempt.findings if one.kind == Kind.ENV_FILE)
+    return next(filter(os.path.isfile, named), None)
 
 
 def _without_fetch(remedy: Remedy) -> Remedy:
@@ -171,14 +185,6 @@ def _with_remedy(options: ProjectOptions, remedy: Remedy) -> ProjectOptions:
     ports = set(options.access.ports) | (set(remedy.ports) - set(options.config.network))
     access = msgspec.structs.replace(options.access, ports=tuple(sorted(ports)))
     return replace(options, access=access, env={**dict(remedy.env), **options.env})
-
-
-def _deciding_volumes(attempt: Attempt, findings: Sequence[Finding]) -> list[Finding]:
-    """An owner who publishes an image has said what it must keep, so a guess adds nothing. And a
-    volume would hide the next version of a database that is only read."""
-    is_declared = attempt.candidate is not None and attempt.candidate.is_published
-    ignored = (Kind.DATABASE, Kind.GUESS) if is_declared else (Kind.DATABASE,)
-    return [one for one in findings if one.kind not in ignored]
 
 
 def _new_volumes(options: ProjectOptions, remedies: Sequence[Remedy]) -> list[str]:

@@ -16,7 +16,6 @@ from idunno.planner.instructions.choosing import (
     build_line_for,
     cpu_variant,
     hardware_of_build,
-    has_published_image,
     run_line_for,
 )
 from idunno.planner.instructions.documents import is_image_of
@@ -112,10 +111,6 @@ class Candidate:
     @property
     def is_documented(self) -> bool:
         return self.build.service is not None or self.run_line is not None
-
-    @property
-    def is_published(self) -> bool:
-        return has_published_image(self._folder, self.build.dockerfile)
 
     @cached_property
     def is_other_program(self) -> bool:

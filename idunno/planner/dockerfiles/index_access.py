@@ -17,6 +17,7 @@ from idunno.base.installing.certificates import trusted_ca_file
 from idunno.base.text import some_of
 from idunno.models.requirements import indexes
 from idunno.models.requirements.pip_settings import DEFAULTS, FILE_VARIABLES, pip_settings
+from idunno.planner.dockerfiles import torch_index
 from idunno.planner.dockerfiles.project import Project
 from idunno.planner.dockerfiles.syntax import SECRETS
 
@@ -58,6 +59,8 @@ def index_access(project: Project, lists: str, environment: Mapping[str, str]) -
     for name, others in _ALIKE.items():
         variables |= dict.fromkeys(others, variables[name]) if name in variables else {}
     variables |= {name: value for name, value in environment.items() if _OF_TOOLS.fullmatch(name)}
+    if _URL.match(of_torch := environment.get(torch_index.VARIABLE, "").strip()):
+        variables[torch_index.VARIABLE] = of_torch
     named = _named_in(project, lists, environment)
     urls = " ".join([*variables.values(), *named.values(), lists])
 

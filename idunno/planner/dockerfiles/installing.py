@@ -12,6 +12,7 @@ from itertools import pairwise
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.ids import without_login
 from idunno.models.requirements import WHEELS
 from idunno.models.requirements.lines import name_of
 from idunno.planner.dockerfiles import libraries, syntax, tools
@@ -20,10 +21,9 @@ from idunno.planner.dockerfiles.listing import Listing
 from idunno.planner.dockerfiles.project import Project
 from idunno.planner.dockerfiles.serving import Serving
 from idunno.planner.dockerfiles.syntax import SECRETS, in_app
-from idunno.planner.needs.packages import WITH_TORCH
+from idunno.planner.dockerfiles.torch_index import torch_setup
 from idunno.planner.projects.folder import joined
 
-TORCH_INDEX: Final = "https://download.pytorch.org/whl/cpu"
 INLINE_MAX: Final = 30
 """Of the packages on a command line. More go into a file."""
 READ_INDEX: Final = f"if [ -f {SECRETS}/{INDEX} ]; then . {SECRETS}/{INDEX}; fi"
@@ -61,7 +61,7 @@ def installation(
         )
     runners = [tool for tool, verb in pairwise(serving.words) if tool in tools.FILES and verb == "run"]
     needed = sorted({listing.tool, *runners} - {""})
-    setup = _torch_index(project, listing)
+    setup = torch_setup(project, listing, without_login())
     if needed:
         done.before.append(_environment(needed))
         packages = shlex.join([*needed, *(tools.BESIDE[tool] for tool in needed if tool in tools.BESIDE)])
@@ -165,18 +165,6 @@ def _as_secret(lines: Sequence[str], done: Installation) -> str:
     name = f"packages-{hashlib.sha256(public.encode()).hexdigest()[:12]}"
     done.lists[name] = text.encode()
     return f"{SECRETS}/{name}"
-
-
-def _torch_index(project: Project, listing: Listing) -> list[str]:
-    """pip prefers 2.5.0+cpu to 2.5.0. It would retry an unreachable index for every package."""
-    has_torch = listing.names & WITH_TORCH or any("[torch" in line for line in listing.packages)
-    if project.folder.gpus:  # PyPI has the CUDA build
-        return []
-    if not has_torch or listing.tool or any("download.pytorch.org" in line for line in listing.pip.lines):
-        return []
-    project.notes.append(f"PyTorch's CPU build is taken if {TORCH_INDEX} answers; the usual one has several GB more")
-    probe = f"PIP_EXTRA_INDEX_URL= pip index versions torch -i {TORCH_INDEX} --retries 0 --timeout 5 >/dev/null 2>&1"
-    return [f'if {probe}; then export PIP_EXTRA_INDEX_URL="$PIP_EXTRA_INDEX_URL {TORCH_INDEX}"; fi']
 
 
 def _with_compiler(commands: Sequence[str]) -> list[str]:

@@ -12,6 +12,7 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import one_line, some_of
+from idunno.models.findings import Finding, Kind
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.releases import preferences_for, saved_releases
 from idunno.models.known.imports import MODULES
@@ -24,8 +25,11 @@ from idunno.planner.dockerfiles.pip_lists import PipList, line_of, missing_packa
 from idunno.planner.dockerfiles.project import Project
 from idunno.planner.dockerfiles.serving import Serving
 from idunno.planner.needs.code import Code
+from idunno.planner.needs.databases import lacking_drivers
+from idunno.planner.needs.environment import environment_of
 from idunno.planner.needs.packages import implied_packages, spacy_models
 from idunno.planner.packages.choosing import Survey, library_of, survey
+from idunno.planner.packages.guessed_list import guessed_list_note
 from idunno.planner.packages.known_packages import OUTDATED
 from idunno.planner.packages.own_package import PROJECT_FILES, own_package
 from idunno.planner.packages.package_lists import listed_in, toml_in
@@ -111,6 +115,8 @@ def list_packages(project: Project, serving: Serving) -> Listing:
     project.notes.append(f"packages come from {found.chosen}" if has_includes else found.note)
     _add_lacking(project, serving, listing, found, unselected)
     _add_implied(project, serving, listing)
+    if found.chosen is None:
+        _note_guessed_list(project, listing, found)
     _add_own_package(project, serving, listing)
     if not listing.is_closed:
         with reading(found.chosen or folder.root):
@@ -262,18 +268,32 @@ def _add_lacking(
             f"it has no list of packages, so it gets those of its README's `pip install`: {some_of(told, 30)}"
         )
 
-    known = {name.replace("-", "_"): name for name in unselected} | MODULES
-    if project.manifest.source == "README.md":  # every Space has these
-        known |= {name: name_of(name) for name in ("spaces", "datasets", "huggingface_hub")}
+    known = {name.replace("-", "_"): name for name in unselected} | _known_packages(project)
     needed = {known[name] for name in found.imported if name in known} | set(_servers(serving))
     if "keras" in needed - listed and not (needed | listed) & {"tensorflow", "torch", "jax"}:
         needed.add("tensorflow")  # Keras declares no backend
     if lacking := sorted(unselected.get(name, name) for name in needed if library_of(name) not in listed):
         listing.added += lacking
         project.notes.append(f"added, because the project uses them and does not list them: {', '.join(lacking)}")
-    unknown = sorted(name for name in found.imported - known.keys() if name.isidentifier())
-    if found.chosen is None and (unknown := [name for name in unknown if name_of(name) not in listed]):
-        project.warn(f"no package is guessed for {some_of(unknown)}: list the packages in requirements.txt")
+
+
+def _known_packages(project: Project) -> dict[str, str]:
+    """By their modules."""
+    if project.manifest.source == "README.md":  # every Space has these
+        return MODULES | {name: name_of(name) for name in ("spaces", "datasets", "huggingface_hub")}
+    return MODULES
+
+
+def _note_guessed_list(project: Project, listing: Listing, found: Survey) -> None:
+    listed = set(map(library_of, listing.names))
+    others = filter(str.isidentifier, found.imported - _known_packages(project).keys())
+    unknown = [name for name in others if name_of(name) not in listed]
+    note = guessed_list_note(project.folder.root, listing.requirements, unknown)
+    if unknown:
+        without_paths = guessed_list_note(Path(), (), unknown)
+        project.findings.append(Finding(Kind.UNLISTED_IMPORTS, "", note, public_text=without_paths))
+    elif listing.requirements and not project.manifest.packages:
+        project.notes.append(note)
 
 
 def _add_implied(project: Project, serving: Serving, listing: Listing) -> None:
@@ -281,7 +301,8 @@ def _add_implied(project: Project, serving: Serving, listing: Listing) -> None:
     if not serving.modules:
         return
     code = Code.in_folder(project.folder, serving.modules, project.options.variables)
-    lacking = implied_packages(code, listing.requirements)
+    environment = {**serving.recipe.env, **environment_of(project.options, project.options.env_file)}
+    lacking = [*implied_packages(code, listing.requirements), *lacking_drivers(code, environment, listing.requirements)]
     has_websockets = re.search(r"websockets|wsproto|\[(standard|all)", " ".join(listing.requirements))
     if "uvicorn" in listing.names and code.calls(r".*\.(\w*websocket(_route)?|WebSocketRoute)") and not has_websockets:
         lacking.append("websockets")

@@ -23,12 +23,14 @@ from idunno.planner.dockerfiles.installing import READ_INDEX, Installation, inst
 from idunno.planner.dockerfiles.layers import data_layers, other_names
 from idunno.planner.dockerfiles.listing import Listing, list_packages
 from idunno.planner.dockerfiles.manifests import manifest_of
+from idunno.planner.dockerfiles.model_store import empty_model_store
 from idunno.planner.dockerfiles.parts import CodeCopy, Parts, has_mutable_url
 from idunno.planner.dockerfiles.ports import expected_port
 from idunno.planner.dockerfiles.project import Project
 from idunno.planner.dockerfiles.serving import Serving, choose_serving
 from idunno.planner.dockerfiles.static_files import with_static_files
 from idunno.planner.dockerfiles.syntax import APP, in_app
+from idunno.planner.dockerfiles.torch_index import with_usual_probe
 from idunno.planner.packages.own_package import PROJECT_FILES
 from idunno.planner.projects.commands import recipes_in
 from idunno.planner.projects.differences import unread_env_file, unset_secret
@@ -40,7 +42,7 @@ from idunno.planner.starts.chains import after_steps
 from idunno.planner.starts.hardware import CARD_VARIABLES
 from idunno.planner.starts.private_values import secrets_of_environment
 from idunno.planner.starts.run_settings import RunSettings
-from idunno.planner.starts.volumes import unmounted
+from idunno.planner.starts.volumes import mounted_code, unmounted
 
 NAMED_MAX: Final = 50
 """Of the files and folders of code that are copied by name."""
@@ -72,7 +74,7 @@ class WrittenDockerfile:
     @property
     def portable_text(self) -> str:
         """Without what depends on this machine's settings for pip, to compare two builds."""
-        return _OF_THIS_MACHINE.sub("", self.text.replace(*self.in_fingerprint, 1))
+        return _portable(self.text.replace(*self.in_fingerprint, 1))
 
 
 def write_dockerfile(
@@ -116,7 +118,7 @@ def _written(project: Project) -> WrittenDockerfile:
     data = [line for layer in layers for line in syntax.copy(layer)]
     copies, after = _code_lines(code), [*packages.after, *_start(project, serving, listing, access)]
     lines = [*(_code_stage(base, apart) if code.without else ()), *before, *data, *copies, *after]
-    instructions = _OF_THIS_MACHINE.sub("", "\n".join([*before, *after]))
+    instructions = _portable("\n".join([*before, *after]))
     obstacle = _obstacle(listing, packages, after)
     parts = Parts(python, instructions, packages.inputs, layers, code, len(copies) + len(after), obstacle)
     if withheld:
@@ -135,6 +137,10 @@ def _written(project: Project) -> WrittenDockerfile:
         expected_port(project, serving),
         parts,
     )
+
+
+def _portable(instructions: str) -> str:
+    return _OF_THIS_MACHINE.sub("", with_usual_probe(instructions))
 
 
 def _obstacle(listing: Listing, packages: Installation, after: list[str]) -> str:
@@ -212,7 +218,8 @@ def _variables(project: Project, serving: Serving, listing: Listing) -> dict[str
             if name in given:
                 continue
             is_literal = value and value.isprintable() and "$" not in value and re.fullmatch(r"\w+", name, re.ASCII)
-            if is_literal and not is_credential(name, value):
+            is_left_empty = not value and name.isidentifier() and declared is serving.recipe
+            if is_left_empty or (is_literal and not is_credential(name, value)):
                 variables[name] = value
             else:
                 project.findings.append(unset_secret(declared.source, name))
@@ -239,20 +246,18 @@ def _differences(project: Project, serving: Serving) -> Iterator[Finding]:
     for companion in recipe.companions:
         yield Finding(Kind.SERVICE, recipe.source, f"`{redacted(companion)}` is not started")
     for volume in recipe.volumes:
-        yield unmounted(recipe.source, volume, recipe.workdir, folder.files, in_container=True)
+        if not mounted_code(recipe.source, volume, folder.files):
+            yield unmounted(recipe.source, volume, recipe.workdir, folder.files, in_container=True)
     for file in () if project.options.env_file else recipe.env_files:
-        yield unread_env_file(recipe.source, file)
+        yield unread_env_file(recipe.source, file, folder.root)
     for other in recipes_in(folder):
         if other.error:
             yield Finding.plain(f"nothing of it is applied, because it cannot be read ({other.error})", other.source)
         if recipe.kind != "service" and (other.dockerfile or "python" in other.base):  # it may be the app's
             yield from RunSettings(other).unapplied()
+    yield from empty_model_store(folder, serving)
     for name in serving.modules:
         text = folder.text(name)
-        if "bentoml." in text and re.search(r"\bbentoml\.(\w+\.(get|load_model)|models\.BentoModel)\(", text):
-            yield Finding.plain(
-                "the image lacks BentoML's model store: load the model from a file of the project", name
-            )
         is_script = os.path.basename(name) in map(os.path.basename, serving.words)
         if is_script and re.search(r"(?m)^[^#\n]*\.run\(.*\bdebug *= *True", text):
             yield Finding.plain(

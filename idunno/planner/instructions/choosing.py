@@ -23,12 +23,6 @@ def run_line_for(folder: Folder, dockerfile: str) -> RunLine | None:
     return min(own, key=lambda line: (not _is_for_users(line), hardware_of_run(line).rank(folder.gpus)), default=None)
 
 
-def has_published_image(folder: Folder, dockerfile: str) -> bool:
-    """Whether the project runs its own image by a name in a registry."""
-    images = [*(line.image for line in _run_lines(folder)), *(one.image for one in all_services(folder))]
-    return any("/" in image and is_image_of(folder, dockerfile, image) for image in images)
-
-
 def hardware_of_run(line: RunLine) -> Hardware:
     return hardware_in(line.image) if line.device == Hardware.UNSTATED else line.device
 

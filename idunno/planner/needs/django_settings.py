@@ -1,4 +1,4 @@
-"""Reads Django's settings: the SQLite files in `DATABASES`, and its static files. Nothing is run.
+"""Reads Django's settings: the files and servers in `DATABASES`, and static files. Nothing is run.
 
 Rule 1: the settings are followed in their order, with the deployment's variables, since most
         projects replace a default of SQLite somewhere.
@@ -24,6 +24,7 @@ SETTINGS_VARIABLE: Final = "DJANGO_SETTINGS_MODULE"
 _URL_VARIABLE: Final = "DATABASE_URL"
 _ENGINES: Final = ("sqlite3", "spatialite")
 _SQLITE_URL: Final = re.compile(r"(?:sqlite|spatialite):///([^?]+)")
+_SERVER_URL: Final = re.compile(r"(\w+)://(?:.*@)?[^/:@]*(?::([0-9]+))?")
 _READS_VARIABLE: Final = re.compile(r"(os\.)?(getenv|environ\.get)|env(\.(str|bool|path))?|(decouple\.)?config")
 _READS_URL: Final = re.compile(r"dj_database_url\.config|env\.(db|db_url|dj_db_url)")
 _PARSES_URL: Final = re.compile(r"dj_database_url\.parse|.*\.db_url_config")
@@ -43,11 +44,36 @@ has UNKNOWN for each part that is not."""
 def django_databases(code: Code, environment: Mapping[str, str]) -> Iterator[Written]:
     """`environment`: with UNKNOWN as the value of a secret. Raises OSError."""
     for module in _settings_modules(code, environment) if _uses_database(code) else ():
-        settings = _Settings(code, module, environment)
-        for databases in _dicts(settings.names.get("DATABASES", [])):
-            for database in _dicts(one for values in databases.values() for one in values):
-                if any(engine.endswith(_ENGINES) for engine in _strings(database.get("ENGINE", []))):
-                    yield from (Written(path, module) for path in _strings(database.get("NAME", [])))
+        for database in _databases(code, module, environment):
+            if _may_be_file(database):
+                yield from (Written(path, module) for path in _strings(database.get("NAME", [])))
+
+
+class ServerSettings(NamedTuple):
+    """What a settings module says on a database server."""
+
+    module: str
+    engine: str
+    port: int  # 0: the engine's usual one, or it is not known
+
+
+def server_settings(code: Code, environment: Mapping[str, str]) -> Iterator[ServerSettings]:
+    """None if the app may use SQLite instead. `environment`: as above. Raises OSError."""
+    for module in _settings_modules(code, environment)[:1] if code.importers("django") else ():
+        databases = _databases(code, module, environment)
+        for database in () if any(map(_may_be_file, databases)) else databases:
+            written = [str(one) for one in database.get("PORT", [])]
+            port = next((int(one) for one in written if re.fullmatch("[0-9]{1,5}", one) and int(one) < 65536), 0)
+            yield from (ServerSettings(module, engine, port) for engine in _strings(database.get("ENGINE", [])))
+
+
+def _databases(code: Code, module: str, environment: Mapping[str, str]) -> list[dict[str, Values]]:
+    settings = _dicts(_Settings(code, module, environment).names.get("DATABASES", []))
+    return list(_dicts(one for by_alias in settings for values in by_alias.values() for one in values))
+
+
+def _may_be_file(database: Mapping[str, Values]) -> bool:
+    return any(engine.endswith(_ENGINES) for engine in _strings(database.get("ENGINE", [])))
 
 
 class StaticSettings(NamedTuple):
@@ -377,6 +403,8 @@ def _database_at(url: object) -> dict[str, Values]:
     """Without a URL it is empty, so that an `update` changes nothing."""
     if isinstance(url, str) and (found := _SQLITE_URL.match(url)):
         return {"ENGINE": [_ENGINES[0]], "NAME": [found[1]]}
+    if isinstance(url, str) and (found := _SERVER_URL.match(url)):
+        return {"ENGINE": [found[1]], "NAME": [...], "PORT": [found[2]]}
     return {"ENGINE": [...], "NAME": [...]} if url else {}
 
 

@@ -9,18 +9,24 @@ from typing import Final, NamedTuple
 
 from idunno.models.hosted.link_advice import is_service_name
 from idunno.models.kinds.code_paths import UNKNOWN
-from idunno.planner.needs.code import Code, dotted
+from idunno.models.kinds.syntax_trees import nodes_of, walk
+from idunno.planner.needs.code import Call, Code, dotted
 from idunno.planner.needs.downloads import downloads_of
 
 HTTPS: Final = 443
 OLLAMA_PORT: Final = 11434
 HUB_CLIENTS: Final = r"huggingface_hub\.\w*InferenceClient|.*\.HuggingFace(Endpoint\w*|Hub)|gradio\.(Interface\.)?load"
 _OLLAMA: Final = r"ollama\.\w+|(langchain|llama_index).*\.\w*Ollama\w*"
-_CLIENTS: Final = (
+_OF_ONE_PROVIDER: Final = (
     r"(langchain_)?(openai|anthropic|groq|cohere|mistralai|pinecone|google_genai|gtts|googletrans|deep_translator)\..*"
-    r"|google\.(generativeai|genai)\..*|(langchain|llama_index).*\.(Chat)?(OpenAI|Groq)(Embeddings?)?|.*\.recognize_google"
-    rf"|(youtube_transcript_api|edge_tts|replicate|together)\..*|{HUB_CLIENTS}|{_OLLAMA}"
+    r"|(youtube_transcript_api|edge_tts|replicate|together)\..*"
 )
+_CLIENTS: Final = (
+    r"google\.(generativeai|genai)\..*|(langchain|llama_index).*\.(Chat)?(OpenAI|Groq)(Embeddings?)?|.*\.recognize_google"
+    rf"|{_OF_ONE_PROVIDER}|{HUB_CLIENTS}|{_OLLAMA}"
+)
+_ONLY_DATA: Final = r".*\.(types|messages)\..*|.*(Message|Messages|Param|Error|Exception|Config|Settings)"
+"""The classes of a client's library that call nothing."""
 _DEFAULT_KEYS: Final = {
     "OPENAI_API_KEY": r"(openai|langchain|llama_index).*\.(Async|Chat)?OpenAI(Embeddings?)?",
     "GROQ_API_KEY": r"(groq|langchain|llama_index).*\.(Async|Chat)?Groq",
@@ -45,10 +51,11 @@ class Service(NamedTuple):
     file: str
 
 
-def services_of(code: Code) -> list[Service]:
-    """One for each port, and for each host that may be a deployment."""
+def services_of(code: Code, packages: str = "") -> list[Service]:
+    """One for each port, and for each host that may be a deployment. `packages`: a text that
+    names the installed ones."""
     inputs = list(_inputs_by_url(code))
-    others = [one for one in _services(code) if (one.port or not inputs) and one.name not in _LOCAL]
+    others = [one for one in _services(code, packages) if (one.port or not inputs) and one.name not in _LOCAL]
     return list({(one.port, is_service_name(one.name) and one.name): one for one in (*inputs, *others)}.values())
 
 
@@ -73,10 +80,10 @@ def api_keys(code: Code) -> list[str]:
     return sorted(name for name in names if re.fullmatch(r"\w+_API_(KEY|TOKEN)", name))
 
 
-def _services(code: Code) -> Iterator[Service]:
+def _services(code: Code, packages: str = "") -> Iterator[Service]:
     requests = code.calls(_REQUESTS)
     downloads = {(one.file, one.line) for one in downloads_of(code)} if requests else set()
-    for call in (*requests, *code.calls(_CLIENTS)):
+    for call in (*requests, *_client_calls(code, packages)):
         if (call.file, call.node.lineno) in downloads:
             continue
         address = call.argument(0, "url") if call in requests else call.argument(None, "base_url")
@@ -86,9 +93,39 @@ def _services(code: Code) -> Iterator[Service]:
         if re.fullmatch(_OLLAMA, call.name):
             yield Service("Ollama", int(urls[0][3] or HTTPS) if urls else OLLAMA_PORT, call.file)
         elif address is None:
-            yield Service(f"the API of {call.name}", HTTPS, call.file)
+            yield Service(f"the API of {_library_of(call)}", HTTPS, call.file)
         elif not urls:
             yield Service("a URL", 0, call.file)
+
+
+def _client_calls(code: Code, packages: str) -> Iterator[Call]:
+    """Without those of an optional client that is not installed."""
+    installed = packages.lower().replace("-", "_")
+    for call in code.calls(_CLIENTS):
+        library = call.name.partition(".")[0]
+        is_absent = library not in installed and library in _tried_imports(code.trees[call.file])
+        if not (is_absent or re.fullmatch(_ONLY_DATA, call.name)):
+            yield call
+
+
+def _tried_imports(tree: ast.Module) -> Iterator[str]:
+    """The libraries that a module imports within a `try` that is there for a failed import."""
+    for block in nodes_of(tree, ast.Try):
+        caught = " ".join(ast.unparse(one.type) for one in block.handlers if one.type)
+        if re.search("ImportError|ModuleNotFoundError", caught):
+            for node in (node for statement in block.body for node in walk(statement)):
+                if isinstance(node, ast.Import):
+                    yield from (one.name.partition(".")[0] for one in node.names)
+                elif isinstance(node, ast.ImportFrom) and node.module:
+                    yield node.module.partition(".")[0]
+
+
+def _library_of(call: Call) -> str:
+    """For a library with clients of many providers, the client itself."""
+    library, _, rest = call.name.partition(".")
+    if library == "google":
+        return f"{library}.{rest.partition('.')[0]}"
+    return library if re.fullmatch(_OF_ONE_PROVIDER, call.name) else call.name.rpartition(".")[2]
 
 
 def _inputs_by_url(code: Code) -> Iterator[Service]:

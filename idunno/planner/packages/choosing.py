@@ -26,12 +26,13 @@ from idunno.models.kinds.files import REQUIREMENTS, made_file, requirements_in
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.releases import preferences_for
 from idunno.models.kinds.usage import modules_of, used_models
-from idunno.models.known.imports import IMPORTS
+from idunno.models.known.imports import IMPORTS, MODULES
 from idunno.models.requirements import CONSTRAINT, FIT, NEVER, OWN_PACKAGES, RELAX
 from idunno.models.requirements.indexes import CUDA_NOTICE, TORCH_NOTE, is_cuda, is_pypi, private, shown
 from idunno.models.requirements.install_options import InstallOptions, read_options
 from idunno.models.requirements.lines import lines_in, lines_of, merged, name_of
 from idunno.planner.packages import package_lists
+from idunno.planner.packages.guessed_list import guessed_list_note
 from idunno.planner.packages.known_packages import OUTDATED, PICKLED, PLATFORMS, TENSORFLOWS
 from idunno.planner.packages.own_package import PROJECT_FILES
 from idunno.planner.packages.package_lists import INCLUDES, INDEX, SETTINGS
@@ -255,7 +256,8 @@ def _add_imports(draft: StoredList, unselected: _Unselected, project: _Project, 
     packages = {IMPORTS.get(name, name_of(name)) for name in names if name in IMPORTS or "/" not in name}
     unselected.supply(draft, packages)
     if project.is_searched:
-        _add_well_known(draft, names, has_list=has_list)
+        _add_well_known(draft, names)
+        draft.notes += () if has_list else _guessed_list(project.folder, draft.lines, names)
         draft.preferences += [[OUTDATED[name]] for name in sorted(names & OUTDATED.keys())]
 
 
@@ -375,7 +377,7 @@ def _imported(
     return names - own - sys.stdlib_module_names
 
 
-def _add_well_known(draft: StoredList, names: set[str], *, has_list: bool) -> None:
+def _add_well_known(draft: StoredList, names: set[str]) -> None:
     needed, listed = {IMPORTS[name] for name in names & IMPORTS.keys()}, _libraries_in(draft.lines)
     if added := sorted(name for name in needed if library_of(name) not in listed):
         old = ((re.match(pin, line.lower()), its) for pin, its in TENSORFLOWS.items() for line in draft.lines)
@@ -383,9 +385,16 @@ def _add_well_known(draft: StoredList, names: set[str], *, has_list: bool) -> No
         added = [tensorflow if name == "tensorflow" else name for name in added]
         draft.lines += added
         draft.notes.append(f"added, because the project uses them and lists no version: {', '.join(added)}")
-    if not has_list and (unknown := sorted(filter(str.isidentifier, names - IMPORTS.keys()))):
-        text = f"no package is guessed for {some_of(unknown)}: list the packages in {REQUIREMENTS}"
-        draft.notes.append(Finding(Kind.UNLISTED_IMPORTS, "", text))
+
+
+def _guessed_list(folder: Path, lines: Sequence[str], names: set[str]) -> list[str | Finding]:
+    """The list to save also has the packages that only an image gets unasked."""
+    unguessed = set(filter(str.isidentifier, names - IMPORTS.keys()))
+    packages = [*lines, *(MODULES[name] for name in unguessed & MODULES.keys())]
+    note = guessed_list_note(folder, packages, unguessed)
+    if unguessed:
+        return [Finding(Kind.UNLISTED_IMPORTS, "", note)]
+    return [note] if packages else []
 
 
 def library_of(package: str) -> str:

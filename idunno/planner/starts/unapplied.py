@@ -8,7 +8,7 @@ from typing import Final
 from idunno.base.text import one_line, some_of
 from idunno.models.findings import Finding, Kind
 from idunno.planner.compose.services import RESERVED_DEVICES, RUN_SETTINGS, Service, node_at, values_in
-from idunno.planner.compose.values import Origin, reference
+from idunno.planner.compose.values import Origin, Value, reference
 from idunno.planner.starts.private_values import withheld_arguments
 from idunno.planner.starts.recipes import Recipe
 
@@ -29,7 +29,7 @@ HARMLESS: Final = {
 
 def of_service(recipe: Recipe, supplied: Collection[str], gpus: int = 0) -> Iterator[Finding]:
     """At most one finding each for its keys, the other services and each fault of its variables.
-    `supplied`: the names of the version's variables and build arguments. `gpus`: its cards."""
+    `supplied`: the names of the version's variables. `gpus`: its cards."""
     if (service := recipe.compose) is None:
         return
     if keys := list(_keys(service, gpus)):
@@ -55,6 +55,17 @@ def of_build(recipe: Recipe, given: Collection[str]) -> Iterator[Finding]:
     if names := [name for name in withheld if name not in given]:
         how = f"if the image may keep it, add `--build-arg {names[0]}`"
         yield _finding(Kind.OTHER, recipe, f"the build does not get {some_of(names)}, which may be a credential: {how}")
+    arguments = recipe.compose.build.arguments if recipe.compose and recipe.compose.build else {}
+    if names := [name for name, value in arguments.items() if name not in given and _is_incomplete(value)]:
+        how = f"if the build needs it, add `--build-arg {names[0]}=VALUE`"
+        yield _finding(
+            Kind.OTHER, recipe, f"the build argument {some_of(names)} uses a variable that is not set: {how}"
+        )
+
+
+def _is_incomplete(argument: Value) -> bool:
+    """For a build argument without any value, the Dockerfile's default applies."""
+    return bool(argument.names(Origin.REQUIRED) or (argument.text and argument.names(Origin.UNSET)))
 
 
 def _keys(service: Service, gpus: int) -> Iterator[str]:
@@ -91,8 +102,7 @@ def _built_from_themselves(service: Service) -> list[str]:
 
 
 def _unset(service: Service, supplied: Collection[str]) -> list[str]:
-    named = [*service.environment.items(), *(service.build.arguments.items() if service.build else ())]
-    values = [value for name, value in named if name not in supplied]
+    values = [value for name, value in service.environment.items() if name not in supplied]
     for key in _READ - {"environment", "build.args", "image", *RUN_SETTINGS}:
         values += values_in(node_at(service.definition, *key.split(".")))
     return sorted({name for value in values for name in value.names(Origin.UNSET, Origin.REQUIRED)})
