@@ -24,7 +24,7 @@ from idunno.client.fetching.variables import route_on_loopback
 from idunno.client.fetching.warming import within
 from idunno.models.fetched.archives import Added, Archive, write_archive
 from idunno.models.fetched.layers import LayerPaths, digests_of
-from idunno.models.hosted.downloads import offline_variables
+from idunno.models.hosted.downloads import offline_variables, without_address_look_up
 from idunno.models.images.image import SavedImage
 from idunno.planner.starts.shell import assignments
 from idunno.runtimes.web.container.ports import PortChoice, port_variable
@@ -82,6 +82,7 @@ class LocalContainer:
             "PORT": str(port_variable(container) if is_named else bound_port()),  # it may share this machine's ports
             "PYTHONUNBUFFERED": "1",
             "STREAMLIT_SERVER_SCRIPT_HEALTH_CHECK_ENABLED": "true",
+            **without_address_look_up(assignments(self._image.config.env or [])),
         }
         if self._settings.certificates:
             variables |= dict.fromkeys(CERTIFICATE_VARIABLES, CERTIFICATES)

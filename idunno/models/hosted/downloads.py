@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 from typing import Final
 
 from idunno.models.known.weights import WEIGHTS
@@ -29,11 +30,12 @@ IN_IMAGE: Final = "_idunno_fetch"
 MISSED: Final = "the code has asked for a download that is not among the version's files"
 FETCH: Final = "to store its files in the version, deploy with `--fetch`, and add `--warm` if only a request starts it"
 FETCH_AGAIN: Final = (
-    "deploy with `--fetch` again, and with a `--warm` request that starts it; "
+    "if the app fails without it, deploy with `--fetch` again, and with a `--warm` request that starts it; "
     "for code that downloads although it has the file, see `idunno docs fetch`"
 )
 OFFLINE_CALL: Final = "offline mode has refused a call of an API"
 ONLINE: Final = f"to let it call Hugging Face, deploy with `--env {OFFLINE_VARIABLE}=0` and `--network 443`"
+_STREAMLIT_ADDRESS: Final = "STREAMLIT_BROWSER_SERVER_ADDRESS"
 _PROBED_FOR: Final = {"raw.githubusercontent.com": rb"nltk_data/", "github.com": rb"/hubconf.py"}
 """NLTK asks for its index, and `torch.hub` for a branch. Both then use these files."""
 _OF_DOWNLOADS: Final = re.compile(
@@ -53,6 +55,12 @@ def offline_variables(index: bytes = b"") -> dict[str, str]:
     """The defaults for a version with fetched files. `index`: theirs, if they are in an image."""
     probed = [host for host, path in _PROBED_FOR.items() if path in index]
     return {OFFLINE_VARIABLE: "1", FETCHED_VARIABLE: ",".join(probed) or "1"}
+
+
+def without_address_look_up(given: Collection[str]) -> dict[str, str]:
+    """The defaults with which a server does not ask for its public address. Streamlit asks unless
+    this setting is given, even with its usual value. `given`: the owner's variables."""
+    return {} if _STREAMLIT_ADDRESS in given else {_STREAMLIT_ADDRESS: "localhost"}
 
 
 def is_download(path: str) -> bool:

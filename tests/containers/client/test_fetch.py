@@ -278,6 +278,14 @@ CMD streamlit run app.py --server.port $PORT --server.address 127.0.0.1
     assert not any(re.search(r"as on a worker|\.pem|to its end", line) for line in told), told
 
 
+@pytest.mark.parametrize("own", ["", "page.example"])
+def test_streamlit_is_given_an_address_in_both_starts_so_that_it_looks_up_none(client, project, own):
+    name = "STREAMLIT_BROWSER_SERVER_ADDRESS"
+    app = APP.replace("# more", f"assert os.environ[{name!r}] == {own or 'localhost'!r}")
+    write_files(project, {"app.py": app, "Dockerfile": DOCKERFILE + (own and f"\nENV {name}={own}\n")})
+    client.deploy("built", project, container=True, fetch=True)
+
+
 def test_a_variable_with_lines_reaches_the_app_and_not_the_engine(client, project):
     write_files(project, {"app.py": APP.replace("# more", r"assert os.environ['CONTAINERS_CONF'] == 'a\nb'")})
     client.deploy("built", project, container=True, fetch=True, env={"CONTAINERS_CONF": "a\nb"})
