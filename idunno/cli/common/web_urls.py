@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 
 _predates_host_names: Final = re.compile(r"0\.[0-5]\.").match
 _is_loopback: Final = re.compile(r"https?://(127\.|\[::1\])").match
+_FOR_CALLS: Final = "for API calls, not for a browser"
+"""Below /web/, all apps share an origin, so a browser isolates a page, which then cannot post."""
 
 
 class WebUrls(NamedTuple):
@@ -86,7 +88,7 @@ def app_urls(app: App) -> WebUrls:
         advice.append(f"{_key_advice(name)}. A browser takes it as the password, with any user name")
     if not working:
         advice += _missing(app)
-    links = [*(working or _node_links(app)), *(f"{url}/{_condition(url)}" for url in _reached(app, name))]
+    links = [*(working or _node_links(app)), *(f"{url}/{_in_brackets(_condition(url))}" for url in _reached(app, name))]
 
     origin = _best([url for member in app.members for url in member.urls.get("", ())])
     assigned = [_assigned_url(host, url) for host in app.config.hosts for url in origin]
@@ -121,8 +123,8 @@ def _node_links(app: App) -> Iterator[str]:
     if app.is_page:
         return
     if app.at_domain.domain and not app.at_domain.hosts and not app.at_domain.error:
-        yield f"{app.at_domain.url}/web/{app.name}/ (with a key)"
-    yield from (f"{url}/web/{app.name}/{_condition(url)}" for url in origin)
+        yield f"{app.at_domain.url}/web/{app.name}/{_in_brackets(_FOR_CALLS, 'it needs a key')}"
+    yield from (f"{url}/web/{app.name}/{_in_brackets(_FOR_CALLS, _condition(url))}" for url in origin)
 
 
 def _missing(app: App) -> Iterator[str]:
@@ -159,7 +161,11 @@ def _best(origins: Sequence[str]) -> list[str]:
 
 
 def _condition(url: str) -> str:
-    return " (it may need a key and the cluster's CA: see `idunno docs access`)" if url.startswith("https:") else ""
+    return "it may need a key and the cluster's CA: see `idunno docs access`" if url.startswith("https:") else ""
+
+
+def _in_brackets(*remarks: str) -> str:
+    return f" ({'; '.join(filter(None, remarks))})" if any(remarks) else ""
 
 
 async def _local_members(cluster: Cluster, members: Sequence[Member]) -> list[Member]:

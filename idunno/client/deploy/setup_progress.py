@@ -3,7 +3,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from typing import Final
 
 from idunno.base.errors import IdunnoError
@@ -15,6 +15,8 @@ from idunno.scheduler.api.setup import SETUP, AskSetup
 POLL_S: Final = 0.5
 QUIET_S: Final = 10.0
 """After this long without a new step, the user is told which workers the deploy waits for."""
+STALL_S: Final = 300.0
+"""After this long, the wait counts as a stall. A large image or package takes minutes."""
 NAMED_MAX: Final = 5
 
 
@@ -41,7 +43,7 @@ async def reporting_setup(
             report(line)
 
     async def follow() -> None:
-        quiet_since_s = now_s()
+        quiet_since_s = stepped_s = now_s()
         while True:
             await asyncio.sleep(POLL_S)
             with contextlib.suppress(IdunnoError):  # the deploy's own calls report errors
@@ -55,17 +57,16 @@ async def reporting_setup(
                     if step not in told:
                         told.add(step)
                         tell(f"{node}: {step}")
-                        quiet_since_s = now_s()
+                        quiet_since_s = stepped_s = now_s()
                         line = await newest_line(client, model, version, node) if shows_log else ""
                         if line and line not in told:
                             told.add(line)
                             report(f"{node}| {line}")
                 if now_s() - quiet_since_s >= QUIET_S:
                     quiet_since_s = now_s()
-                    for node, step in list(setup.steps.items())[:NAMED_MAX]:  # a faster one may have told it
-                        tell(f"{node}: {step}")
-                    if not setup.steps:
-                        tell(await _awaited_workers(client, info))
+                    is_stalled = now_s() - stepped_s >= STALL_S
+                    for line in await _awaited(client, info, setup.steps):  # a faster one may have told its step
+                        tell(_as_stall(line, model) if is_stalled else line)
 
     following = asyncio.create_task(follow())
     try:
@@ -76,8 +77,14 @@ async def reporting_setup(
             await following
 
 
-async def _awaited_workers(client: Base, seen: ModelInfo) -> str:
-    """A line that names those which have yet to set the version up; "" if there is none."""
+def _as_stall(line: str, model: str) -> str:
+    return f"no new step for {STALL_S / 60:g} minutes: {line}; `idunno logs --model {model}` may show why"
+
+
+async def _awaited(client: Base, seen: ModelInfo, steps: Mapping[str, str]) -> list[str]:
+    """Lines that name the workers which have yet to set the version up, with their steps."""
+    if steps:
+        return [f"{node}: {step}" for node, step in list(steps.items())[:NAMED_MAX]]
     info = await client.session.call(GET_MODEL, GetModel(seen.model, seen=seen), timeout_s=REQUEST_S)
     names = [worker.node for worker in info.workers if worker.state == "assigned"]
-    return f"waiting for {', '.join(names[:NAMED_MAX])} to set up version {info.version}" if names else ""
+    return [f"waiting for {', '.join(names[:NAMED_MAX])} to set up version {info.version}"] if names else []

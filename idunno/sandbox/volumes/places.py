@@ -18,6 +18,7 @@ from pathlib import Path, PurePosixPath
 from typing import Final, NamedTuple
 
 from idunno.formats.volume_copies import PLACES_FILE
+from idunno.models.hosted.changed_files import is_data
 from idunno.models.hosted.companions import folder_advice, has_companions, is_duckdb_file
 from idunno.models.hosted.downloads import is_download
 from idunno.sandbox.volumes import trees
@@ -88,10 +89,12 @@ class Places:
         offered = set(str(self._originals.get(f"{name}/", "")).split())
         if fingerprint and previous not in (None, UNFINISHED, fingerprint):
             added = ", with its new downloads" if self._add_downloads(original, place, offered) else ""
-            self._warn(
-                f"this version brings a changed {own}, but the app sees that of its volume{added}: "
-                "keep the files that a deploy should change outside the volume's paths"
-            )
+            is_cache = bool(self._downloads(original, place))  # the volume keeps those of other versions too
+            if not is_cache or self._hides(original, place):
+                self._warn(
+                    f"this version brings a changed {own}, but the app sees that of its volume{added}: "
+                    "keep the files that a deploy should change outside the volume's paths"
+                )
         offered |= self._downloads(original, place)
         brought = {name: fingerprint or previous or "", f"{name}/": " ".join(sorted(offered)[:OFFERED_MAX])}
         self._record(dict.fromkeys([*spellings, own], name) | self._known, self._originals | brought)
@@ -173,6 +176,16 @@ class Places:
         names = os.listdir(original) if is_real_folder(place) and self._is_folder(original) else []
         added = [self._add_downloads(original / name, place / name, offered) for name in names]
         return any(added)
+
+    def _hides(self, original: Path, place: Path) -> bool:
+        """Whether the volume has another content for one of these files, or lacks one with data."""
+        if place.is_symlink():  # the app's links are not followed
+            return not original.is_symlink()
+        if self._is_folder(original):
+            return any(self._hides(original / name, place / name) for name in os.listdir(original))
+        if not os.path.lexists(place):
+            return is_data(str(place.relative_to(self._top))) and bool(self._fingerprint(original))
+        return self._fingerprint(original) != self._fingerprint(place)
 
     def _downloads(self, original: Path, place: Path) -> set[str]:
         """Short digests of their paths in the volume."""

@@ -40,7 +40,15 @@ def test_a_host_name_is_shown_only_where_it_is_served(release, origins, hosts, e
 
 @pytest.mark.parametrize("model", ["shop.", "a..b"])
 def test_a_name_that_fits_no_host_has_only_its_path(model):
-    assert urls_of({"": [LOOPBACK]}, model, is_local=True).links == [f"{LOOPBACK}/web/{model}/"]
+    (link,) = urls_of({"": [LOOPBACK]}, model, is_local=True).links
+    assert link.split()[0] == f"{LOOPBACK}/web/{model}/"
+
+
+@pytest.mark.parametrize("at_domain", [NO_DOMAIN, Hosts("ml.test", "https://ml.test")])
+@pytest.mark.parametrize("origin", [LOOPBACK, OPEN])
+def test_just_the_links_below_web_are_said_to_be_for_api_calls(origin, at_domain):
+    links = urls_of({"": [origin], "shop": ["http://127.0.0.1:5000"]}, is_local=True, at_domain=at_domain).links
+    assert {("/web/" in link, "API" in link) for link in links} == {(True, True), (False, False)}
 
 
 def test_a_cluster_without_http_has_no_urls():
@@ -82,7 +90,7 @@ def test_a_host_that_does_not_work_is_a_warning_and_no_link(at_domain):
 
 def test_a_name_that_is_no_dns_label_is_told_to_get_a_host():
     found = urls_of({"": [LOOPBACK]}, "my_shop", at_domain=Hosts("ml.test", "https://ml.test"))
-    assert found.links == ["https://ml.test/web/my_shop/ (with a key)"]
+    assert [link.split()[0] for link in found.links] == ["https://ml.test/web/my_shop/"]
     assert "`idunno config my_shop --host HOST`" in found.advice[0]
 
 

@@ -5,6 +5,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from idunno.client.deploy import setup_progress
 from idunno.client.deploy.setup_progress import reporting_setup
 from idunno.scheduler.api.calls import ModelWorker
 from idunno.scheduler.api.setup import SETUP, Setup
@@ -42,6 +43,14 @@ async def told_within(seconds, steps, monkeypatch):
 )
 async def test_a_quiet_deploy_names_its_workers_once(seconds, steps, expected, monkeypatch):
     assert await told_within(seconds, steps, monkeypatch) == expected
+
+
+@pytest.mark.parametrize("steps", [{}, {"n2": "unpacking the image"}])
+async def test_only_a_long_wait_is_called_a_stall_and_only_once(steps, monkeypatch):
+    monkeypatch.setattr(setup_progress, "STALL_S", 30)
+    assert len(await told_within(25, steps, monkeypatch)) == 1
+    first, stall = await told_within(55, steps, monkeypatch)
+    assert first in stall
 
 
 @pytest.mark.real_time

@@ -8,6 +8,7 @@ import pytest
 
 from idunno.sandbox.volumes.links import link_paths
 from idunno.sandbox.volumes.places import Places
+from tests.containers.engine import write_files
 
 
 @pytest.fixture
@@ -33,6 +34,22 @@ def test_a_path_is_filled_once_and_a_hidden_change_is_named_once(top, data):
         Places(top, warnings.append).prepare("data", data)
     assert [path.read_text() for path in (top / "data").iterdir()] == ["project"]
     assert len(warnings) == 1
+
+
+@pytest.mark.parametrize(
+    ("brought", "is_hidden"),
+    [
+        ({"hub/models--b/refs/main": "b1", "xet/logs/2.log": "line"}, False),
+        ({"hub/models--a/refs/main": "a1"}, False),
+        ({"hub/models--a/refs/main": "a2"}, True),
+        ({"hub/models--b/refs/main": "b1", "labels.csv": "cat"}, True),
+    ],
+)
+def test_a_cache_is_warned_of_only_if_it_hides_a_file(top, tmp_path, brought, is_hidden):
+    warnings = []
+    for number, files in enumerate([{"hub/models--a/refs/main": "a1", "xet/logs/1.log": "line"}, brought]):
+        Places(top, warnings.append).prepare("hf", write_files(tmp_path / str(number), files))
+    assert bool(warnings) == is_hidden
 
 
 def test_an_interrupted_fill_is_repeated(top, data):
