@@ -34,7 +34,7 @@ def code_members(context: BuildContext, code: CodeCopy) -> list[Added]:
 
 
 def content_key(members: Sequence[Added]) -> str:
-    """The same for the same files and modes. It ignores times, which each checkout sets anew."""
+    """The same for the same files and modes. It ignores times, which differ between checkouts."""
     hasher = blake3()
     for one in members:
         hasher.update(ascii((one.path, one.mode, one.link, one.content and file_digest(one.content))).encode())

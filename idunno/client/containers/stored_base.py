@@ -15,6 +15,7 @@ from idunno.client.containers.base_record import BaseRecord, base_key, obstacle_
 from idunno.client.fetching.stored import has_fetched
 from idunno.client.files.files import read_file
 from idunno.client.serving.stored import stored_run_files
+from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX
 from idunno.models.fetched.layers import digests_of
 from idunno.models.images.image import Layer
 from idunno.models.images.paths import BASE_RECORD_PATH, config_path, layer_path
@@ -73,7 +74,7 @@ async def _stored_layer(client: Base, files: Mapping[str, FileVersion], digest: 
     """With its content if it is a small file, which has no blocks to reuse."""
     file = _file_at(files, layer_path(digest))
     info = await client.file_client.stat(file.name, version=file.version)
-    if not info.blocks:
+    if info.size <= SMALL_BYTES_MAX:
         return Layer(digest, info.size), await _content(client, files, file.path)
     if (await client.file_client.where(file.name)).copies_found == 0:
         raise NotFound(f"layer {digest[:12]} is lost")

@@ -103,7 +103,7 @@ class ProjectOptions:
     serving_python: str = ""
     """That of the serving version, which such a Dockerfile keeps if the project allows it."""
     rebuild: bool = False
-    """Whether the image is built anew, without any earlier layer."""
+    """Whether the image is built from a fresh base, without any earlier layer."""
     target: str = ""
     build_args: Mapping[str, str | None] = field(default_factory=dict, repr=False)
     """These two are for the project's own Dockerfile. None: the value is the environment's."""

@@ -11,6 +11,7 @@ import pytest
 from idunno.client.containers import images
 from idunno.client.fetching import warming
 from idunno.models.images.archive import read_archive
+from tests.containers.client import generated
 from tests.containers.docker import REGISTRY, STORES, docker, running_docker
 from tests.containers.engine import small_python_image, write_files
 
@@ -134,3 +135,9 @@ def test_files_are_fetched_as_any_user(python_base, client, call, tmp_path, monk
     dockerfile = f'FROM python:3.11-slim\n{ACCOUNT}\nCOPY app.py /\n{steps}\nCMD ["python", "/app.py"]'
     client.deploy("built", write_files(tmp_path, {"Dockerfile": dockerfile, "app.py": APP}), container=True, fetch=True)
     assert json.loads(call()) == [True, owner]
+
+
+@pytest.mark.parametrize("seed", range(1, 7))
+def test_an_image_without_a_build_equals_dockers(engine, tmp_path, seed):
+    load(engine, generated.build_base(engine))
+    generated.check_against_engine(tmp_path / "project", seed)
