@@ -19,13 +19,15 @@ import pytest
 
 from idunno.ipc import refusals
 from idunno.ipc.masking import Mask
-from idunno.sandbox.containers.podman import FOLDER, GIVEN, Podman, remove_all
+from idunno.models.images.archive import read_archive
+from idunno.sandbox.containers.podman import FOLDER, Podman, remove_all
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.worker.hosting.own_folder import OwnFolder
 from tests.cluster.harness import until
 from tests.containers.engine import program
 from tests.integration.sandbox import servers
+from tests.unit.worker.images.support import Worker, version_of
 
 pytestmark = pytest.mark.core
 
@@ -57,11 +59,17 @@ class Node:
 
 
 async def node_with(image, folder, engine):
-    with tempfile.TemporaryDirectory() as given:
-        os.chmod(given, 0o755)
-        engine.save(image, Path(given, "image.tar")).chmod(0o644)
-        loaded = await Podman(folder).run(["pull", "-q", f"docker-archive:{GIVEN}/image.tar"], given, timeout_s=300)
-    return Node(folder, loaded.strip())
+    with tempfile.TemporaryDirectory() as scratch:
+        saved = read_archive(engine.save(image, Path(scratch, "image.tar")))
+        with saved.open() as reader:
+            contents = {f"sha256:{layer.digest}": b"".join(reader.pieces(layer)) for layer in saved.layers}
+    config = json.loads(saved.config_bytes)
+    return await node_of(folder, [contents[digest] for digest in config["rootfs"]["diff_ids"]], config["config"])
+
+
+async def node_of(folder, layers, config):
+    worker = Worker(folder, Podman(folder))
+    return Node(folder, await worker.load(version_of(*layers, config=config)))
 
 
 @pytest.fixture(scope="module")
@@ -363,13 +371,10 @@ async def stopped(box):
 async def test_an_images_user_volumes_owners_and_stop_signal(node, tmp_path):
     with tarfile.open(tmp_path / "files.tar", "w") as files:
         files.add(program("busybox"), "bin/sh", filter=lambda entry: setattr(entry, "uid", 1_000_660_000) or entry)
-    changes = ["USER 1001", "VOLUME /var/data", "VOLUME /bin", "STOPSIGNAL SIGQUIT"]
-    tmp_path.chmod(0o755)
-    (tmp_path / "files.tar").chmod(0o644)
-    arguments = ["import", "-q", *(f"--change={change}" for change in changes), f"{GIVEN}/files.tar"]
-    image = await Podman(node.folder).run(arguments, str(tmp_path))
+    config = {"User": "1001", "Volumes": {"/var/data": {}, "/bin": {}}, "StopSignal": "SIGQUIT"}
+    node = await node_of(node.folder, [(tmp_path / "files.tar").read_bytes()], config)
     script = "set -e; : > /var/data/x; test ! -w /bin; trap 'exit 7' QUIT; echo ready; sleep 1000 & wait"
-    async with Node(node.folder, image.strip()).running(script, compose={"has_init": True}) as box:
+    async with node.running(script, compose={"has_init": True}) as box:
         assert await stopped(box) == 7
 
 

@@ -56,4 +56,4 @@ class ImageRoom:
         disk = await in_thread(os.statvfs, self._sandboxes.directory)
         free, total = disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize
         floor_bytes = self._sandboxes.limits.store_floor_bytes
-        return DiskRoom(free, total, floor_bytes, load_bytes(missing, missing) if missing else 0, removable)
+        return DiskRoom(free, total, floor_bytes, load_bytes(missing) if missing else 0, removable)

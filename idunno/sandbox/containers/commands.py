@@ -3,31 +3,49 @@
 from __future__ import annotations
 
 import os
+import socket
 import subprocess
 import sys
 from collections.abc import Callable
 from typing import Final
 
 from idunno.ipc.parent import die_with
-from idunno.sandbox.containers import creation
+from idunno.sandbox.child import namespaces
+from idunno.sandbox.containers import creation, netlink
 from idunno.sandbox.containers.configuration import Storage, error_in
-from idunno.sandbox.containers.enclosure import GIVEN, IMAGES, TEMPORARY, Enclosure, Mount
+from idunno.sandbox.containers.enclosure import IMAGES, TEMPORARY, Enclosure, Mount
 from idunno.sandbox.containers.network import Network
 from idunno.sandbox.containers.users import Users, new_users
 
 REMOVALS_MAX: Final = 3
 """A killed container may still create a file while its folder is removed."""
+_REGISTRY: Final = ("127.0.0.1", 5000)
+"""The port is free, since each job has a network of its own."""
 _EMPTY_TAR: Final = bytes(1024)
 _PROGRAMS: Final = ("/usr", "/bin", "/lib", "/lib64")
 
 
-def _run(users: Users, scratch: str, images: str, given: str, *arguments: str) -> None:
-    """Podman copies layers to its temporary folder, so that is on the disk if any are given."""
-    mounts = [Mount(images, IMAGES, is_writable=True)]
-    if given:
-        mounts += [Mount(given, GIVEN), Mount(scratch, TEMPORARY, is_writable=True)]
-    with Enclosure(users, mounts, Storage(IMAGES)) as enclosure:
+def _run(users: Users, scratch: str, images: str, *arguments: str) -> None:
+    with Enclosure(users, [Mount(images, IMAGES, is_writable=True)], Storage(IMAGES)) as enclosure:
         sys.stdout.write(enclosure.podman(*arguments))
+
+
+def _pull(users: Users, scratch: str, images: str, name: str) -> None:
+    """The node is the registry. Our standard input takes a listener in Podman's network to it."""
+    # Podman copies layers to its temporary folder, so that is on the disk.
+    mounts = [Mount(images, IMAGES, is_writable=True), Mount(scratch, TEMPORARY, is_writable=True)]
+    with Enclosure(users, mounts, Storage(IMAGES)) as enclosure:
+        with open(enclosure.namespace("net"), "rb") as network:
+            listener = namespaces.within(network.fileno(), _listen_on_loopback)
+        host, port = listener.getsockname()
+        with listener, socket.socket(fileno=os.dup(sys.stdin.fileno())) as node:
+            socket.send_fds(node, [b"\n"], [listener.fileno()])
+        enclosure.podman("pull", "--quiet", "--tls-verify=false", f"docker://{host}:{port}/{name}")
+
+
+def _listen_on_loopback() -> socket.socket:
+    netlink.set_up("lo")
+    return socket.create_server(_REGISTRY)
 
 
 def _trial(users: Users, scratch: str) -> None:
@@ -50,7 +68,12 @@ def remove_folder(folder: str) -> None:
     raise OSError(error_in(done.stderr))
 
 
-_JOBS: Final[dict[str, Callable[..., None]]] = {"run": _run, "trial": _trial, "remove": lambda users, scratch: None}
+_JOBS: Final[dict[str, Callable[..., None]]] = {
+    "run": _run,
+    "pull": _pull,
+    "trial": _trial,
+    "remove": lambda users, scratch: None,
+}
 
 
 def main(parent: str, job: str, scratch: str, *arguments: str) -> None:

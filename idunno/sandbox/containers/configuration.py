@@ -66,7 +66,7 @@ def write(folder: Path, home: str, storage: Storage) -> None:
         "registries.conf": "",
     }
     (folder / "hooks").mkdir()
-    (folder / ".config/containers").mkdir(parents=True)
+    (folder / ".config/containers/registries.d").mkdir(parents=True)  # or the machine's signature servers count
     for name, text in files.items():
         (folder / ".config/containers" / name).write_text(text)
 

@@ -19,7 +19,6 @@ from idunno.sandbox.containers.users import WAIT, Users, await_pid
 HOME: Final = "/run/idunno"
 """Podman's home in the enclosure. It is in memory, except for the folders mounted below it."""
 IMAGES: Final = f"{HOME}/images"
-GIVEN: Final = f"{HOME}/given"
 VOLUME: Final = f"{HOME}/volume"
 CACHES: Final = f"{HOME}/caches"
 TEMPORARY: Final = f"{HOME}/tmp"

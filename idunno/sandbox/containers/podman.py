@@ -3,28 +3,32 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import itertools
 import logging
 import os
+import socket
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import ModelFailed
-from idunno.base.tasks import start_process
+from idunno.base.tasks import abandon, start_process
 from idunno.ipc.patience import Patience
 from idunno.sandbox.caches import plan as caches
 from idunno.sandbox.child.container import helper_command
 from idunno.sandbox.containers.configuration import error_in, search_path
-from idunno.sandbox.containers.enclosure import GIVEN
 from idunno.sandbox.containers.requirements import why_not, why_old_podman, with_fix
 from idunno.sandbox.volumes.layout import CONTAINERS, DISCARDED, FILES, SUBORDINATE, VOLUMES
 
-__all__ = ["FOLDER", "GIVEN", "Podman", "helper_variables", "remove_all", "why_not"]
+__all__ = ["FOLDER", "Podman", "helper_variables", "remove_all", "why_not"]
 
 log = logging.getLogger("idunno.worker")
+
+Serve = Callable[[socket.socket], Awaitable[None]]
+"""Responds at a listener as a registry does, until it is cancelled."""
 
 FOLDER: Final = CONTAINERS
 COMMAND_S: Final = 60.0
@@ -47,10 +51,21 @@ class Podman:
         """A path for what one container or command writes. `remove` it."""
         return str(self._folder / f"{_THIS_RUN}-{next(_NUMBERS)}")
 
-    async def run(self, arguments: Sequence[str], given: str = "", *, timeout_s: float = COMMAND_S) -> str:
-        """Run a command on the image store, and return its output. It sees the folder `given` at
-        GIVEN, as another user. Raises ModelFailed."""
-        return await self._in_scratch("run", [self.images, given, *arguments], timeout_s)
+    async def run(self, arguments: Sequence[str], *, timeout_s: float = COMMAND_S) -> str:
+        """Run a command on the image store, and return its output. Raises ModelFailed."""
+        return await self._in_scratch("run", [self.images, *arguments], timeout_s)
+
+    async def pull(self, name: str, serve: Serve, *, timeout_s: float) -> None:
+        """Pull the named image from `serve`. Raises ModelFailed, and the errors of `serve`."""
+        ours, theirs = socket.socketpair()
+        with ours, theirs:
+            serving = asyncio.create_task(_serve_at_listener_from(ours, serve))
+            pulling = asyncio.create_task(self._in_scratch("pull", [self.images, name], timeout_s, theirs.fileno()))
+            try:
+                await asyncio.wait([serving, pulling], return_when=asyncio.FIRST_COMPLETED)
+                (serving if serving.done() else pulling).result()  # the registry's error is the cause of Podman's
+            finally:
+                await abandon(serving, pulling)
 
     async def trial(self) -> str:
         """Start a real container. Returns the fault with its fix, or ""."""
@@ -75,10 +90,12 @@ class Podman:
             if not left.name.startswith(_THIS_RUN):
                 await self.remove(str(left))
 
-    async def _in_scratch(self, job: str, arguments: Sequence[str], timeout_s: float) -> str:
+    async def _in_scratch(
+        self, job: str, arguments: Sequence[str], timeout_s: float, stdin: int = subprocess.DEVNULL
+    ) -> str:
         scratch = self.new_scratch()
         try:
-            return await _call([job, scratch, *arguments], timeout_s)
+            return await _call([job, scratch, *arguments], timeout_s, stdin)
         finally:
             await self.remove(scratch)  # a killed job leaves it
 
@@ -107,11 +124,27 @@ def _remove_now(folder: Path) -> None:
         raise OSError(f"{folder} cannot be removed: {error_in(error.stderr or b'')}") from None
 
 
-async def _call(arguments: Sequence[str], timeout_s: float) -> str:
+async def _serve_at_listener_from(channel: socket.socket, serve: Serve) -> None:
+    loop, has_arrived = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(channel.fileno(), has_arrived.set)
+    try:
+        await has_arrived.wait()
+    finally:
+        loop.remove_reader(channel.fileno())
+    descriptors = socket.recv_fds(channel, 1, 1)[1]
+    if not descriptors:  # the kernel drops what would pass the limit
+        raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
+    with socket.socket(fileno=descriptors[0]) as listener:
+        listener.set_inheritable(False)
+        listener.setblocking(False)
+        await serve(listener)
+
+
+async def _call(arguments: Sequence[str], timeout_s: float, stdin: int = subprocess.DEVNULL) -> str:
     pipe = asyncio.subprocess.PIPE
     try:
         process = await start_process(
-            *_command(arguments), stdin=asyncio.subprocess.DEVNULL, stdout=pipe, stderr=pipe, env=helper_variables()
+            *_command(arguments), stdin=stdin, stdout=pipe, stderr=pipe, env=helper_variables()
         )
     except OSError as error:
         raise ModelFailed(f"Podman cannot be started: {error}") from error

@@ -14,15 +14,15 @@ from typing import Final
 
 from idunno.base.errors import DiskFailed, IdunnoError, NoRoom
 from idunno.base.os_errors import reason
-from idunno.base.tasks import in_thread
 from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models.images.paths import config_path
 from idunno.sandbox.host.limits import DISK_RESERVE, megabytes
 from idunno.sdfs.client.file_client import FileClient
+from idunno.worker.images.missing_layers import MissingLayers
 from idunno.worker.images.store import ImageStore
-from idunno.worker.images.versions import VersionImage, fetch_layer, read_image
+from idunno.worker.images.versions import VersionImage, read_image
 
 log = logging.getLogger("idunno.worker")
 
@@ -112,11 +112,13 @@ class Images:
                 if self._has(image):
                     return
                 await self._make_room(image)
-                await self._fetch_missing(image, on_step)
-                if image.id not in self._store.loaded:  # else only its blocks differ
+                files = {layer: image.files[layer] for layer in self._store.missing(image)}
+                missing = MissingLayers(self._files, files, on_step)
+                if image.id in self._store.loaded:  # only its blocks differ
+                    await missing.verify_rest()
+                else:
                     on_step("unpacking the image")
-                    await self._store.add(image)
-                await self._store.tidy()
+                    await self._store.add(image, missing)
         except OSError as error:
             raise DiskFailed(f"the worker cannot store the image ({reason(error)}): see `idunno doctor`") from error
         finally:
@@ -134,22 +136,12 @@ class Images:
             )
 
     def _needed_bytes(self, image: VersionImage) -> int:
-        fetched = sum(layer.size for layer in self._store.missing(image))
-        unpacked = sum(layer.size for layer in self._store.to_unpack(image))
-        return load_bytes(fetched, unpacked)
-
-    async def _fetch_missing(self, image: VersionImage, on_step: Callable[[str], None]) -> None:
-        layout, missing = self._store.layout, self._store.missing(image)
-        await in_thread(layout.create)
-        for number, layer in enumerate(missing, 1):
-            size = f" ({megabytes(layer.size)})" if layer.size >= 10**6 else ""
-            on_step(f"fetching layer {number} of {len(missing)}{size}")
-            await fetch_layer(self._files, image.files[layer], layer.digest, layout.blob(layer.digest))
+        return load_bytes(sum(layer.size for layer in self._store.to_unpack(image)))
 
 
-def load_bytes(fetched: int, unpacked: int) -> int:
-    """The free disk space that a load needs, from the bytes of the layers for its two steps."""
-    return fetched + PODMAN_COPIES * unpacked + DISK_RESERVE
+def load_bytes(unpacked: int) -> int:
+    """The free disk space that a load needs, from the bytes of the layers that it unpacks."""
+    return PODMAN_COPIES * unpacked + DISK_RESERVE
 
 
 def _paths_in_use(machine: ClusterStateMachine) -> set[str]:

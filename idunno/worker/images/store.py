@@ -20,9 +20,11 @@ from idunno.base.descriptors import sync_directory, sync_file_system
 from idunno.base.errors import ModelFailed, NoRoom
 from idunno.base.tasks import abandon, in_thread
 from idunno.models.images.config import slow_transfer_s
-from idunno.sandbox.containers.podman import GIVEN, REMOVAL_S, Podman
+from idunno.sandbox.containers.podman import REMOVAL_S, Podman
+from idunno.sandbox.host import folders
 from idunno.sandbox.host.limits import DISK_QUOTA_MIN, DISK_RESERVE
-from idunno.worker.images.layout import Layout, bare_config
+from idunno.worker.images.missing_layers import MissingLayers
+from idunno.worker.images.registry import NAME, Registry, bare_config
 from idunno.worker.images.versions import StoredLayer, VersionImage
 
 LOADED: Final = ".loaded"
@@ -37,7 +39,6 @@ class ImageStore:
 
     def __init__(self, folder: Path, podman: Podman) -> None:
         self.folder, self._podman = folder, podman
-        self.layout = Layout(folder / "layout")
         self.loaded: dict[str, list[StoredLayer]] = {}  # by the image's id
         self.is_tidy = False
 
@@ -56,11 +57,13 @@ class ImageStore:
     async def free_bytes(self) -> int:
         return (await in_thread(shutil.disk_usage, self.folder.parent)).free
 
-    async def add(self, image: VersionImage) -> None:
-        """Load an image whose missing layers are in `layout`."""
+    async def add(self, image: VersionImage, missing: MissingLayers) -> None:
+        """Load an image. It also raises the errors of `missing`."""
         self.is_tidy = False
         await in_thread(self._write_partial, image)
-        pulling = asyncio.create_task(self._pull(image.config_bytes, image.layers))
+        registry = Registry(image.config_bytes, image.layers, missing.bodies)
+        timeout_s = missing.timeout_s + _unpacking_s(image.layers)
+        pulling = asyncio.create_task(self._podman.pull(NAME, registry.serve, timeout_s=timeout_s))
         try:
             while not pulling.done():  # small and sparse files take more room than their layer does
                 if await self.free_bytes() < DISK_RESERVE:
@@ -69,7 +72,7 @@ class ImageStore:
             pulling.result()
         finally:
             await abandon(pulling)
-        await in_thread(self.layout.remove)  # first, so that the sync need not write it
+        await missing.verify_rest()
         await in_thread(sync_file_system, str(self.folder))
         await in_thread(self._rename, image.id, PARTIAL, LOADED)
         self.loaded[image.id] = image.layers
@@ -86,7 +89,6 @@ class ImageStore:
 
     async def tidy(self) -> None:
         """Make the records and Podman agree, and remove all that is not completely loaded."""
-        await in_thread(self.layout.remove)
         if self.is_tidy:
             return
         listed = await self._listed()
@@ -105,21 +107,15 @@ class ImageStore:
         layers only with one. A pull without blobs works for as many of the lowest as it has."""
         if await self.free_bytes() < DISK_QUOTA_MIN:  # each pull would fail, as if no layer were left
             raise NoRoom("the worker's disk is full: free some of it")
-        await in_thread(self.layout.create)
         least, most = 0, len(layers)
         while least < most:
             count = (least + most + 1) // 2
+            registry = Registry(bare_config(layers[:count]), layers[:count], {})
             try:
-                await self._pull(bare_config(layers[:count]), layers[:count])
+                await self._podman.pull(NAME, registry.serve, timeout_s=_unpacking_s(layers[:count]))
                 least = count
             except ModelFailed:
                 most = count - 1
-        await in_thread(self.layout.remove)
-
-    async def _pull(self, config: bytes, layers: Sequence[StoredLayer]) -> None:
-        await in_thread(self.layout.finish, config, layers)
-        timeout_s = PULL_S + slow_transfer_s(sum(layer.size for layer in layers))
-        await self._podman.run(["pull", "--quiet", f"oci:{GIVEN}"], str(self.layout.folder), timeout_s=timeout_s)
 
     async def _listed(self) -> set[str]:
         # Podman first removes a layer that is half unpacked.
@@ -135,6 +131,7 @@ class ImageStore:
             tried, listed = images, await self._listed()
 
     def _write_partial(self, image: VersionImage) -> None:
+        self.folder.mkdir(mode=0o700, exist_ok=True)
         with (self.folder / (image.id + PARTIAL)).open("wb") as file:
             file.write(msgspec.json.encode(image.layers))
             file.flush()
@@ -155,6 +152,11 @@ class ImageStore:
         return records
 
     def _delete_stale(self) -> None:
+        folders.remove(str(self.folder / "layout"))  # an interrupted load of release 0.7.0 leaves its layers there
         for path in self.folder.glob("*"):
             if path.suffix == PARTIAL or (path.suffix == LOADED and path.stem not in self.loaded):
                 path.unlink()
+
+
+def _unpacking_s(layers: Sequence[StoredLayer]) -> float:
+    return PULL_S + slow_transfer_s(sum(layer.size for layer in layers))

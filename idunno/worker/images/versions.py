@@ -6,28 +6,18 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Sequence
-from pathlib import Path
 from typing import NamedTuple
 
-from idunno.base.disk import Buffer
 from idunno.base.errors import InvalidArgument
-from idunno.base.tasks import in_thread
-from idunno.base.times import slow_link_s
 from idunno.coordinator.state_machine.schema.names import is_private
 from idunno.coordinator.state_machine.schema.records import ModelFile
-from idunno.models.images.config import (
-    DOCUMENT_BYTES_MAX,
-    ImageConfig,
-    check_size,
-    compression_of,
-    decode,
-)
+from idunno.models.images.config import DOCUMENT_BYTES_MAX, ImageConfig, check_size, decode
 from idunno.models.images.paths import config_path, layer_path
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.launch import launch_in
 from idunno.sdfs.client.file_client import FileClient, appending_to
 from idunno.worker.hosting.model_code import Unresolvable
-from idunno.worker.storage.stored_files import STORE_S, TRANSFER_S
+from idunno.worker.storage.stored_files import STORE_S
 
 
 class StoredLayer(NamedTuple):
@@ -53,39 +43,19 @@ async def read_image(store: FileClient, files: Sequence[ModelFile], architecture
     try:
         container = launch_in(await _document(store, _file_at(files, ENTRY))).container
         if container is None:
-            raise _invalid("it is not named")
+            raise invalid("it is not named")
         private = [file for file in files if is_private(file.name)]
         content = await _document(store, _file_at(private, config_path(container.image)))
         if hashlib.sha256(content).hexdigest() != container.image:
-            raise _invalid("its configuration does not match its id")
+            raise invalid("its configuration does not match its id")
         config = decode(content, ImageConfig, "its configuration")
         if config.platform != f"linux/{architecture}":
-            raise _invalid(f"it is for {config.platform}, not linux/{architecture}")
+            raise invalid(f"it is for {config.platform}, not linux/{architecture}")
         pairs = [_layer_in(private, digest) for digest in config.layers()]
         check_size(sum(layer.size for layer in dict(pairs)))
     except InvalidArgument as error:
         raise Unresolvable(str(error)) from None
     return VersionImage(container.image, content, [layer for layer, _ in pairs], dict(pairs))
-
-
-async def fetch_layer(store: FileClient, file: ModelFile, digest: str, target: Path) -> None:
-    """Write the layer to `target`, and verify it. Raises as `read_image` does, and OSError."""
-    hasher = hashlib.sha256()
-    with await in_thread(lambda: target.open("wb")) as output:
-
-        def write(piece: Buffer) -> None:
-            hasher.update(piece)
-            output.write(piece)
-
-        async def sink(offset: int, piece: Buffer) -> None:
-            if offset == 0 and compression_of(bytes(piece[:8])):  # Podman would unpack it to any size
-                raise _invalid(f"layer {digest[:12]} is compressed")
-            await in_thread(write, piece)
-
-        timeout_s = TRANSFER_S + slow_link_s(file.size)
-        await store.fetch(file.blocks, sink, what=f"layer {digest[:12]}", timeout_s=timeout_s)
-    if hasher.hexdigest() != digest:
-        raise _invalid(f"layer {digest[:12]} does not match its digest")
 
 
 def _layer_in(files: Sequence[ModelFile], digest: str) -> tuple[StoredLayer, ModelFile]:
@@ -97,17 +67,17 @@ def _layer_in(files: Sequence[ModelFile], digest: str) -> tuple[StoredLayer, Mod
 def _file_at(files: Sequence[ModelFile], path: str) -> ModelFile:
     file = next((file for file in files if file.path == path), None)
     if file is None:
-        raise _invalid(f"{path[:100]!r} is missing")
+        raise invalid(f"{path[:100]!r} is missing")
     return file
 
 
 async def _document(store: FileClient, file: ModelFile) -> bytes:
     if file.size > DOCUMENT_BYTES_MAX:
-        raise _invalid(f"{file.path} has more than {DOCUMENT_BYTES_MAX:,} bytes")
+        raise invalid(f"{file.path} has more than {DOCUMENT_BYTES_MAX:,} bytes")
     content = bytearray()
     await store.fetch(file.blocks, appending_to(content), what=file.path, timeout_s=STORE_S)
     return bytes(content)
 
 
-def _invalid(why: str) -> Unresolvable:
+def invalid(why: str) -> Unresolvable:
     return Unresolvable(f"the version's image cannot be used, because {why}: use `idunno deploy`")

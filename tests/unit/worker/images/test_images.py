@@ -3,18 +3,21 @@ from __future__ import annotations
 import asyncio
 import gzip
 import json
+import socket
 from collections.abc import Sequence
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from idunno.base.errors import NoRoom
+from idunno.base.errors import ModelFailed, NoRoom
+from idunno.base.tasks import abandon
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models.hosted.needs import Needs
 from idunno.models.images.paths import config_path, layer_path
 from idunno.models.kinds.folders import ENTRY
-from idunno.sandbox.containers.podman import Podman
+from idunno.sandbox.containers.podman import Podman, Serve
 from idunno.worker.hosting.model_code import Unresolvable
 from idunno.worker.images.store import ImageStore
 from tests.support.samples.saved_images import config_of, layer, sha
@@ -31,26 +34,49 @@ class FakePodman(Podman):
     """Its disk is full when it has `capacity` images."""
 
     def __init__(self) -> None:
-        self.ids: set[str] = set()
+        self.layers: dict[str, list[str]] = {}  # by the image's id
         self.capacity = 100
 
-    async def run(self, arguments: Sequence[str], given: str = "", *, timeout_s: float = 0) -> str:
-        if arguments[0] == "pull":
-            self.ids.add(image_in(Path(given)))
-            if not await self.free_bytes():
-                await asyncio.Event().wait()
+    @property
+    def ids(self) -> set[str]:
+        return set(self.layers)
+
+    async def pull(self, name: str, serve: Serve, *, timeout_s: float) -> None:
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            listener.setblocking(False)
+            serving = asyncio.ensure_future(serve(listener))
+            pulling = asyncio.create_task(self._pull_from(listener.getsockname()[1], name))
+            await asyncio.wait([serving, pulling], return_when=asyncio.FIRST_COMPLETED)
+            await abandon(serving, pulling)
+        (pulling if serving.cancelled() else serving).result()
+        if not await self.free_bytes():
+            await asyncio.Event().wait()
+
+    async def _pull_from(self, port: int, name: str) -> None:
+        manifest = json.loads(await get(port, f"/v2/{name}/manifests/latest"))
+        digests = [one["digest"] for one in manifest["layers"]]
+        for digest in digests:
+            if not any(digest in present for present in self.layers.values()):
+                assert "sha256:" + sha(await get(port, f"/v2/{name}/blobs/{digest}")) == digest
+        self.layers[manifest["config"]["digest"].removeprefix("sha256:")] = digests
+
+    async def run(self, arguments: Sequence[str], *, timeout_s: float = 0) -> str:
         if arguments[0] == "rmi":
-            self.ids -= set(arguments)
+            self.layers = {image: layers for image, layers in self.layers.items() if image not in arguments}
         return "\n".join(self.ids)
 
     async def free_bytes(self) -> int:
         return 10**12 if len(self.ids) < self.capacity else 0
 
 
-def image_in(layout: Path) -> str:
-    digest = json.loads((layout / "index.json").read_bytes())["manifests"][0]["digest"]
-    manifest = json.loads((layout / "blobs" / digest.replace(":", "/")).read_bytes())
-    return str(manifest["config"]["digest"].removeprefix("sha256:"))
+async def get(port: int, path: str) -> bytes:
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    with closing(writer):
+        writer.write(f"GET {path} HTTP/1.1\r\n\r\n".encode())
+        head, _, body = (await reader.read()).partition(b"\r\n\r\n")
+    if not head.startswith(b"HTTP/1.1 200") or f"Content-Length: {len(body)}\r\n".encode() not in head:
+        raise ModelFailed(head.decode())
+    return body
 
 
 @pytest.fixture
@@ -118,9 +144,15 @@ async def test_a_restart_keeps_only_the_images_of_versions_in_use(worker: Worker
     assert not podman.ids
 
 
+async def test_a_restart_removes_the_layers_that_an_older_release_has_left(worker: Worker) -> None:
+    (worker.folder / "layout" / "blobs").mkdir(parents=True)
+    await worker.images.sweep()
+    assert list(worker.folder.iterdir()) == []
+
+
 async def test_a_deleted_store_is_filled_again(worker: Worker, podman: FakePodman) -> None:
     await worker.load(VERSION)
-    podman.ids.clear()
+    podman.layers.clear()
     worker.restart()
     assert {await worker.load(VERSION)} == podman.ids
 
