@@ -38,12 +38,12 @@ OF_THE_ENGINE = ("dev", "proc", "sys", "run", "etc/hosts", "etc/hostname", "etc/
 
 
 def build_base(engine):
-    """A stand-in whose pip records what it was asked for, and when."""
-    pip = "#!/bin/sh\ncat /app/requirements.txt /proc/sys/kernel/random/uuid > /installed\n"
+    """A stand-in whose pip records what it was asked for."""
+    pip = "#!/bin/sh\ncat /app/requirements.txt > /installed\n"
     return engine.build(BASE, f"FROM {busybox_image()}\nCOPY pip /bin/\n", {"pip": pip})
 
 
-def check_against_engine(folder, seed):
+def check_against_engine(folder, seed, before_build=lambda: None):
     """After each of two changes, the assembled image equals the engine's."""
     chance = random.Random(seed)
     folder.mkdir()
@@ -54,9 +54,10 @@ def check_against_engine(folder, seed):
     for _ in range(2):
         change(folder, chance, chance.randrange(1, 5))
         image = assembled(folder, image, layers)
+        before_build()
         expected, its_layers = built(folder)
-        differences = files_of(image, layers).items() ^ files_of(expected, its_layers).items()
-        assert not differences, (sorted(differences), plan_of(folder).build.text)
+        ours, its = files_of(image, layers).items(), files_of(expected, its_layers).items()
+        assert ours == its, (ours - its, its - ours, plan_of(folder).build.text)
         assert settings_of(image) == settings_of(expected)
 
 

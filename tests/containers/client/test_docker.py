@@ -140,4 +140,5 @@ def test_files_are_fetched_as_any_user(python_base, client, call, tmp_path, monk
 @pytest.mark.parametrize("seed", range(1, 7))
 def test_an_image_without_a_build_equals_dockers(engine, tmp_path, seed):
     load(engine, generated.build_base(engine))
-    generated.check_against_engine(tmp_path / "project", seed)
+    # With its cache, BuildKit can miss that only the mode of a folder has changed.
+    generated.check_against_engine(tmp_path / "project", seed, lambda: docker("builder", "prune", "--all", "--force"))
