@@ -61,7 +61,7 @@ def write_project(folder):
 def measure(cluster, engine, folder, changes):
     project = write_project(folder / "app")
     with torch_wheel(folder / "wheel") as url:
-        variables = {**engine.variables, "PIP_FIND_LINKS": url}
+        variables = {**engine.variables, "PIP_FIND_LINKS": url, "IDUNNO_TORCH_INDEX": "off"}
         first = deploy(cluster, variables, project, "--container", "--python", "3.11", "--command", COMMAND)
     print(f"first deploy, with a build: {first.seconds:.1f} s; {first.sent_bytes / 1e6:,.0f} MB sent", flush=True)
     engine.podman("tag", "localhost/idunno-cache:app.app", TAG)
