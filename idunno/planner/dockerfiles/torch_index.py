@@ -55,7 +55,10 @@ def torch_setup(project: Project, listing: Listing, environment: Mapping[str, st
         f"PyTorch's CPU build is taken if {shown} answers; the usual one has several GB more. "
         f"{VARIABLE} names another index, or is `{OFF}`"
     )
-    return [_probe(f"${VARIABLE}" if chosen else USUAL_INDEX)]
+    if not chosen:
+        return [_probe(USUAL_INDEX)]
+    # A builder's cache does not look at a secret, so the text must change with the index.
+    return [f": index {indexes.fingerprint(chosen)}", _probe(f"${VARIABLE}")]
 
 
 def with_usual_probe(instructions: str) -> str:

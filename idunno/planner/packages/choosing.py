@@ -391,7 +391,7 @@ def _guessed_list(folder: Path, lines: Sequence[str], names: set[str]) -> list[s
     """The list to save also has the packages that only an image gets unasked."""
     unguessed = set(filter(str.isidentifier, names - IMPORTS.keys()))
     packages = [*lines, *(MODULES[name] for name in unguessed & MODULES.keys())]
-    note = guessed_list_note(folder, packages, unguessed)
+    note = guessed_list_note(folder, packages, unguessed - MODULES.keys())
     if unguessed:
         return [Finding(Kind.UNLISTED_IMPORTS, "", note)]
     return [note] if packages else []

@@ -28,10 +28,12 @@ def recipes_in(source: str, text: str) -> list[Recipe]:
 
 
 def _of_render(source: str, service: dict[Any, Any]) -> Recipe:
-    env = {_text(one.get("key")): _text(one.get("value")) for one in map(_mapping, _items(service.get("envVars")))}
+    entries = {_text(one.get("key")): one for one in map(_mapping, _items(service.get("envVars")))}
+    # Render supplies an entry without a value, so that one is not meant to be empty.
+    env = {name: _text(one["value"]) if "value" in one else f"${{{name}}}" for name, one in entries.items()}
     recipe = Recipe(source, "platform", in_shell(_text(service.get("startCommand"))), env=env)
     recipe.build_steps += commands_of(_text(service.get("buildCommand")))
-    if python := env.pop("PYTHON_VERSION", ""):
+    if (python := env.pop("PYTHON_VERSION", "")) and "$" not in python:
         recipe.base = f"python:{python}"
     if disk := _mapping(service.get("disk")):
         recipe.volumes.append(_text(disk.get("mountPath")))

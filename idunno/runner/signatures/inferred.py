@@ -96,7 +96,8 @@ def _with_databases(signature: Signature, folder: Path) -> Signature:
         for path in databases
     ]
     remedy = Remedy(volumes=tuple(map(masked, volumes_for(paths))))
-    finding = Finding(Kind.DATABASE, "", masked(f"{warning}: {how_to_keep('NAME', paths)}"), remedy)
+    how = f"if the app writes there, {how_to_keep('NAME', paths)}"
+    finding = Finding(Kind.DATABASE, "", masked(f"{warning}: {how}"), remedy)
     return replace(signature, warnings=(*signature.warnings, str(finding)), findings=as_json([finding]))
 
 

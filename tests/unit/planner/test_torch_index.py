@@ -48,7 +48,8 @@ def test_a_named_index_is_asked_and_its_password_stays_secret(monkeypatch):
     assert "hunter2" in written.hidden
     assert "hunter2" not in written.text + "".join(written.notes)
     assert USUAL not in written.text
-    assert written.portable_text != usual.portable_text
+    monkeypatch.setenv("IDUNNO_TORCH_INDEX", "https://other.corp.test/cpu")
+    assert len({one.portable_text for one in (usual, written, write(PROJECT))}) == 3
 
 
 def test_another_value_is_refused(monkeypatch):

@@ -58,6 +58,13 @@ def test_a_variable_that_is_left_empty_is_not_missing(entry, project, words):
     assert "API_KEY" not in warnings(files | compose(f"environment: {entry}", origin), *words)
 
 
+@WAYS
+@pytest.mark.parametrize(("entry", "is_missing"), [("sync: false", True), ("value: ''", False)])
+def test_a_variable_that_a_platform_supplies_is_missing(entry, is_missing, words):
+    service = f"{{type: web, runtime: python, startCommand: gunicorn app:app, envVars: [{{key: REGION, {entry}}}]}}"
+    assert ("REGION" in warnings(APP | {"render.yaml": f"services: [{service}]"}, *words)) == is_missing
+
+
 @pytest.mark.parametrize(
     "files", [{"app.py": f"{FLASK}\nimport os\nos.environ['MODE']"}, {"Dockerfile": f"{IMAGE}ENV MODE=fast\n"}]
 )
