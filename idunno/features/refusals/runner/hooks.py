@@ -1,6 +1,7 @@
 # Sees the look-ups, connections and programs that a model's code attempts (decision 18).
 #
 # Rule 1: the hooks only watch. An attempt goes on as it would without them, even if they fail.
+#         Only retries.py changes what a library does after a refusal.
 # Rule 2: Python calls an audit hook for every `id()` and `open()`, so those must cost little.
 from __future__ import annotations
 
@@ -13,6 +14,7 @@ from typing import Any, Final, TypeAlias
 
 from idunno.features.refusals.runner import callers, probes
 from idunno.features.refusals.runner.reporter import Reporter, write_to_log
+from idunno.features.refusals.runner.retries import end_futile_retries
 from idunno.sandbox.child import restrictions
 from idunno.sandbox.child.after_import import after_import
 
@@ -39,6 +41,7 @@ def watch_refusals(folder: str, secrets: Iterable[str]) -> None:
             "multiprocessing.util": lambda module: _wrap(module, "spawnv_passfds", lambda *_: reporter.on_fork()),
         }
     )
+    end_futile_retries(restrictions.applied)
     if reporter.has_fetched:
         after_import({"huggingface_hub.utils": partial(_watch_hub, reporter)})
 
