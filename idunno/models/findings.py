@@ -65,6 +65,7 @@ class Gain(StrEnum):
     OWN_IMAGE = "the setup of its own Dockerfile"
     PORTS = "its ports"
     GPU = "a GPU"
+    CPU_TORCH = "PyTorch's CPU build"
 
 
 class Remedy(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, Unpack
 
@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from idunno.client.api import Cluster
     from idunno.client.deploy.request import DeployRequest
     from idunno.client.fetching.planning import Earlier
+    from idunno.models.findings import Finding
     from idunno.models.signature import Signature
     from idunno.scheduler.api.applications import ModelSettings
     from idunno.scheduler.api.calls import ModelInfo
@@ -62,8 +63,7 @@ _ERRORS_OF_THE_MODEL: Final = (
     "TypeError",
 )
 """An unknown category raises none of these. A pickle of another release often does."""
-SLOW_S: Final = 10.0
-"""After this long, a deploy reports each worker's failure as soon as it happens."""
+_REFUSED_DOWNLOAD: Final = "its start was refused a download, so it may not work: `--fetch` stores what it downloads"
 SETTINGS_S: Final = 2.0
 """How long a dry run waits for the settings of the name."""
 
@@ -308,7 +308,9 @@ def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
         note(line)
     fields: dict[str, object] = {"replay": info.replay, "source": info.source}
     fields |= urls.json_fields()
-    show_deployed(info, terminal.began, **fields)
+    if terminal.was_refused_download:
+        fields["refused_download"] = True
+    show_deployed(info, terminal.began, _REFUSED_DOWNLOAD if terminal.was_refused_download else "", **fields)
 
 
 def _check_usage(options: DeployOptions) -> None:
@@ -367,6 +369,7 @@ class _Terminal:
     def __init__(self, *, may_ask: bool) -> None:
         self.may_ask = self._must_confirm = may_ask
         self.began = time.monotonic()
+        self.was_refused_download = False
         self._wait_reason = WaitReason()
         self._states: dict[str, str] = {}
         self._notices: list[str] = []
@@ -379,12 +382,9 @@ class _Terminal:
         """Ask at most once. Raises Exit if the user declines."""
         if not self._must_confirm:
             return
-        if bar is not None:
-            bar.stop()  # it would overwrite the prompt
-        agree("Deploy without them?")
+        with _paused(bar):
+            agree("Deploy without them?")
         self._must_confirm = False
-        if bar is not None:
-            bar.start()
 
     def show_progress(self, info: ModelInfo) -> None:
         self._wait_reason.update((info, len(self._notices)), "" if info.gpus and info.loading else info.reason)
@@ -392,11 +392,21 @@ class _Terminal:
             if self._states.get(worker.node) != worker.state:
                 self._states[worker.node] = worker.state
                 note(f"{worker.node}: {worker.state}")
-        if info.state == "failed" or time.monotonic() - self.began <= SLOW_S:
-            return  # a deploy that fails soon gives each reason once, in its error
-        for failure in info.failures:
-            if failure not in self._notices:
-                self.tell(failure)
+
+    def on_finding(self, finding: Finding) -> None:
+        from idunno.models.findings import Kind  # it would slow other commands
+
+        self.was_refused_download |= finding.kind == Kind.REFUSED_CALL and finding.remedy.fetch
+
+
+@contextmanager
+def _paused(bar: Bar | None) -> Iterator[None]:
+    """The bar would overwrite a prompt."""
+    if bar is not None:
+        bar.stop()
+    yield
+    if bar is not None:
+        bar.start()
 
 
 async def _deploy(cluster: Cluster, request: DeployRequest, terminal: _Terminal) -> tuple[ModelInfo, WebUrls]:
@@ -422,6 +432,8 @@ async def _deploy(cluster: Cluster, request: DeployRequest, terminal: _Terminal)
             progress=terminal.show_progress,
             confirm_dropped=lambda: terminal.confirm_dropped(bar),
             building=bar.below if bar else None,
+            found=terminal.on_finding,
+            pausing=lambda: _paused(bar),
         )
         info = await run_deploy(cluster, request, listener)
 

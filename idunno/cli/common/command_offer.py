@@ -2,29 +2,36 @@
 
 Rule 1: what runs is parsed from the printed lines, so the two cannot differ. Only what is never
         printed is added: a trial's request, and the values of private build arguments.
+Rule 2: a command line asks at most once before a deploy's upload, and once after a deploy.
 """
 
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Collection, Mapping, Sequence
-from functools import wraps
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import click
 
 from idunno.base.errors import InvalidArgument, ModelFailed
-from idunno.cli.common.running import can_ask, report_failure
+from idunno.cli.common.running import can_ask, interruptible, report_failure
 
 if TYPE_CHECKING:
     from idunno.client.deploy.hint import Hint
     from idunno.models.findings import Finding
 
 _HAS_OFFERED: Final = "idunno.has_offered"
-"""A key of click's `meta`, which the commands that the offer runs share."""
+_HAS_OFFERED_EARLY: Final = "idunno.has_offered_early"
+"""Keys of click's `meta`, which the commands that the offer runs share."""
 Command: TypeAlias = Callable[..., None]
 RunPrinted: TypeAlias = Callable[[list[str], Mapping[str, Any]], None]
 """Takes the words after `idunno`, and the arguments of the user's own command."""
+
+
+class _Replacement(Exception):
+    """The user's choice of the printed command. It ends the deploy, which has changed nothing."""
 
 
 def offering_command(run_printed: RunPrinted) -> Callable[[Command], Command]:
@@ -37,27 +44,43 @@ def offering_command(run_printed: RunPrinted) -> Callable[[Command], Command]:
 
 
 def _run_and_offer(command: Command, typed: Mapping[str, Any], run_printed: RunPrinted) -> None:
-    from idunno.client.deploy.hint import HINTS, IS_TRIAL
+    from idunno.client.deploy.hint import HINTS, IS_TRIAL, OFFER
 
     context = click.get_current_context()
     IS_TRIAL.set("name" not in typed)
     context.call_on_close(lambda: IS_TRIAL.set(False))
     hints: list[Hint] = []
-    token, status = HINTS.set(hints), 0
+    token, status, is_replaced = HINTS.set(hints), 0, False
+    offer_token = OFFER.set(partial(_offering_early, context.meta) if _may_ask(typed) else None)
     try:
         command(**typed)
+    except _Replacement:
+        is_replaced = True
     except (InvalidArgument, ModelFailed) as error:
         if not _has_offer(hints, typed):
             raise
         status = report_failure(error, [], "")
     finally:
         HINTS.reset(token)
-    if _has_offer(hints, typed) and _agrees(hints[-1]):
-        context.meta[_HAS_OFFERED] = True
+        OFFER.reset(offer_token)
+    if not is_replaced and _has_offer(hints, typed) and _agrees(hints[-1]):
+        context.meta[_HAS_OFFERED] = is_replaced = True
+    if is_replaced:
         for words in _commands_in(hints[-1].offered_lines):
             run_printed(words, typed)
     elif status:
         raise click.exceptions.Exit(status)
+
+
+@contextmanager
+def _offering_early(meta: dict[str, Any], hint: Hint) -> Iterator[None]:
+    """Asks after its body has printed the hint. Raises _Replacement if the user agrees."""
+    with interruptible():  # from the first line on, to which a signal may be the reaction
+        yield
+        if hint.offered_lines and _HAS_OFFERED_EARLY not in meta:
+            meta[_HAS_OFFERED_EARLY] = True
+            if click.confirm("Run that instead of your command?", err=True):
+                raise _Replacement
 
 
 def run_for_deploy(words: list[str], typed: Mapping[str, Any], *, config: click.Command) -> None:
@@ -98,9 +121,12 @@ def late_hint(refusals: Collection[Finding]) -> str:
     return hints[-1].text()
 
 
+def _may_ask(typed: Mapping[str, Any]) -> bool:
+    return can_ask() and not typed.get("yes") and _HAS_OFFERED not in click.get_current_context().meta
+
+
 def _has_offer(hints: Sequence[Hint], typed: Mapping[str, Any]) -> bool:
-    may_ask = can_ask() and not typed.get("yes") and _HAS_OFFERED not in click.get_current_context().meta
-    return may_ask and bool(hints and hints[-1].offered_lines)
+    return _may_ask(typed) and bool(hints and hints[-1].offered_lines)
 
 
 def _agrees(hint: Hint) -> bool:

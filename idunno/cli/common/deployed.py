@@ -10,7 +10,8 @@ if TYPE_CHECKING:
     from idunno.scheduler.api.calls import ModelInfo
 
 
-def show_deployed(info: ModelInfo, began: float, **more: object) -> None:
+def show_deployed(info: ModelInfo, began: float, caveat: str = "", **more: object) -> None:
+    """`caveat`: why the version may not work all the same."""
     from idunno.scheduler.api.calls import outage_in_words
 
     if info.outage_s:
@@ -24,4 +25,5 @@ def show_deployed(info: ModelInfo, began: float, **more: object) -> None:
         "seconds": seconds_since(began),
         **more,
     }
-    result(document, f"{info.model} version {info.version} is {info.state} on {', '.join(ready)}")
+    line = f"{info.model} version {info.version} is {info.state} on {', '.join(ready)}"
+    result(document, f"{line}, but {caveat}" if caveat else line)

@@ -240,17 +240,19 @@ def can_ask() -> bool:
 
 def agree(prompt: str) -> None:
     """Ask the user. Raises Exit if the user declines."""
-    with _interruptible():
+    with interruptible():
         if not click.confirm(prompt, err=True):
             decline()
 
 
 @contextlib.contextmanager
-def _interruptible() -> Iterator[None]:
+def interruptible() -> Iterator[None]:
+    """The context of a prompt, which a signal must be able to end."""
     with contextlib.ExitStack() as stack:
         if threading.current_thread() is threading.main_thread():
-            # Within `work`, Ctrl-C only cancels the task, which waits here for the reply.
-            stack.callback(signal.signal, signal.SIGINT, signal.signal(signal.SIGINT, signal.default_int_handler))
+            # Within `work`, these only cancel the task, which waits here for the reply.
+            for number in (signal.SIGINT, signal.SIGTERM):
+                stack.callback(signal.signal, number, signal.signal(number, signal.default_int_handler))
         yield
 
 
@@ -273,7 +275,7 @@ class LossPrompt:
             return False
         note(f"answer v to keep them: that first gives it a volume with {', '.join(paths)}, which takes them over")
         answers = click.Choice(["y", "yes", "n", "no", "v"], case_sensitive=False)
-        with _interruptible():
+        with interruptible():
             answer = click.prompt(
                 f"{prompt} [y/N/v]", "n", type=answers, show_default=False, show_choices=False, err=True
             )

@@ -1,4 +1,4 @@
-"""Ends a deploy with the whole command that gives its project all that it lacks."""
+"""The whole command that gives a project all that it lacks, for the start or end of its deploy."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import asyncio
 import json
 import os
 from collections import deque
-from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 from contextvars import ContextVar
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
@@ -23,6 +23,7 @@ from idunno.models.hosted.access import Access
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.links import links_in
 from idunno.models.kinds import FoundModel
+from idunno.models.requirements.indexes import CUDA_NOTICE, TORCH_NOTE
 from idunno.planner.builds.places import is_image
 from idunno.planner.runs.supplied import with_name
 
@@ -35,6 +36,8 @@ if TYPE_CHECKING:  # these would slow other commands
 FINDINGS_MAX: Final = 500
 HINTS: ContextVar[list[Hint] | None] = ContextVar("hints", default=None)
 """A command that offers to run a suggestion collects the hints of its deploys here."""
+OFFER: ContextVar[Callable[[Hint], AbstractContextManager[None]] | None] = ContextVar("offer", default=None)
+"""That command's context for printing an early hint. It then asks, and raises on a yes."""
 IS_TRIAL: ContextVar[bool] = ContextVar("is_trial", default=False)
 """A temporary node has no use for a volume, and no target for a link."""
 
@@ -59,11 +62,27 @@ class Hint:
         self._commands: list[WholeCommand] = []
         self.observed = deque[Finding](maxlen=FINDINGS_MAX)
         """What its run and its error have shown."""
+        self._said_early: set[str] = set()  # as in Listener
+        self._early_lines: Sequence[str] = ()  # the commands that `early_text` has given
         self._has_given_commands = False
         self.offered_lines: Sequence[str] = ()
-        """The commands that `text` has given, unless the user must choose among them."""
+        """The commands that were given last, unless the user must choose among them."""
         self.has_alternatives = False
         """Commands for the sandbox are printed after those."""
+
+    @property
+    def attempt(self) -> Attempt | None:
+        """The deploy's own plan, once it is read."""
+        return self._attempt
+
+    def joined_to(self, listener: Listener) -> Listener:
+        """A listener whose commands are whole, and whose findings reach this hint too."""
+
+        def found(finding: Finding) -> None:
+            self.observed.append(finding)
+            listener.found(finding)
+
+        return replace(listener, completed=self.completed, found=found, said_early=self._said_early)
 
     def set_config(self, config: ModelConfig) -> None:
         self._options = replace(self._options, config=config)
@@ -85,20 +104,56 @@ class Hint:
             self.is_on = False
         if not self.is_on:
             return []
+        self._plan(found)
+        return self.guesses()
+
+    def read_build(self) -> None:
+        """For a container that is not built yet. Of an image, nothing is known before its pull."""
+        if not is_image(self._options.path):
+            self._plan(None)
+
+    def _plan(self, found: FoundModel | None) -> None:
         from idunno.planner.advice.attempts import plan_attempt
 
         with _optional():
             self._attempt = plan_attempt(self._options, found)
+
+    def guesses(self) -> list[str]:
         return _shown(self._attempt.guesses) if self._attempt else []
 
+    def cuda_warning(self) -> str:
+        """One for all that the list of packages, a fetch and the workers say; "" if there is none.
+        It names a command only if the hint's does not avoid those libraries."""
+        from idunno.client.deploy.early.sandbox_costs import CUDA
+
+        if not self._installs_cuda():
+            return ""
+        if (command := self.container_command()) is not None and Gain.CPU_TORCH in command.gains:
+            return f"warning: {CUDA}"
+        has_pins = (
+            self._attempt is not None and self._attempt.found is not None and CUDA_NOTICE in self._attempt.found.notes
+        )
+        return CUDA_NOTICE if has_pins else TORCH_NOTE
+
+    def _installs_cuda(self) -> bool:
+        from idunno.client.deploy.early.sandbox_costs import installs_cuda
+
+        with _optional():
+            return self._attempt is not None and installs_cuda(self._attempt)
+        return False
+
     def completed(self, message: str) -> str:
-        """The message to show, with all that is lacking in each command that it offers."""
+        """The message to show, with all that is lacking in each command that it offers. Those
+        for the sandbox give way to a recommended container."""
         lines = with_name(message, self._options.model).split("\n")
         offers = {offer.command: offer for offer in offers_in(self._findings())} if self.is_on else {}
         shown, covered = [], set[str]()
         for line in lines:
             if line not in offers:
                 shown.append(line)
+            elif self.container_command() is not None:
+                if shown[-1:] == [""]:  # the gap above it
+                    shown.pop()
             elif os.path.normpath(offers[line].path) not in covered:
                 shown.append(self._whole(offers[line], covered))
         return "\n".join(shown)
@@ -119,15 +174,39 @@ class Hint:
         commands = self._better_commands(self._own()) if self.is_on and not self._options.container else []
         return commands[0] if len(commands) == 1 and commands[0].gains else None
 
-    def text(self, *, with_plan: bool = False) -> str:
-        """The hint, at most once; "" if no command would help. `with_plan`: with all warnings on
-        the command's plan, since those on the user's own are not shown."""
+    def early_text(self) -> str:
+        """The hint before a first deploy's upload; "" if it has been given, or if the deploy is
+        likely to work as it is."""
+        from idunno.client.deploy.early.sandbox_costs import has_minor_gains
+
+        own = self._own()
+        commands = self._better_commands(own) if self._attempt else []
+        if all(has_minor_gains(one, own) and not self._additions(one) for one in commands):
+            return ""
+        if (lines := _lines(commands, set())) == self._early_lines:
+            return ""
+        self._early_lines, warnings = lines, self._warnings(own, commands, with_plan=False)
+        self._said_early.update(warnings)
+        return "\n".join([*warnings, self._advice(commands)])
+
+    def text(self, *, with_plan: bool = False, has_failed: bool = False) -> str:
+        """The hint at the end, at most once; "" if no command would help. One that was given early
+        is repeated only after a failure or a refusal. `with_plan`: with all warnings on the
+        command's plan, since those on the user's own are not shown."""
         if not self.is_on or self._has_given_commands:
             return ""
-        own = self._own()
+        own, self.offered_lines = self._own(), ()
         commands = self._better_commands(own)
         if not commands:
             return self._of_other_services(own)
+        was_refused = any(one.kind in (Kind.REFUSED_CALL, Kind.REFUSED_PROGRAM) for one in self.observed)
+        if not (has_failed or was_refused) and _lines(commands, set()) == self._early_lines:
+            return ""
+        self._has_given_commands = not self._is_declared
+        return "\n".join([*self._warnings(own, commands, with_plan=with_plan), self._advice(commands)])
+
+    def _warnings(self, own: Attempt, commands: Sequence[WholeCommand], *, with_plan: bool) -> list[str]:
+        """Those on the commands' plans that are still to be said."""
         findings = [guess for one in commands for guess in one.attempt.guesses if with_plan or guess not in own.guesses]
         if with_plan:
             findings = [one for one in findings if one.kind == Kind.GUESS]
@@ -136,15 +215,17 @@ class Hint:
         if commands[0].options.needs != self._options.needs:
             without = '`device = "cpu"`' if self._is_declared else "`--device cpu`"
             lines.append(f"the project can use a GPU, and one is free; {without} plans it for CPUs")
+        if (others := commands[0].other_dockerfiles) and not self._is_declared:
+            lines.append(f"for another of its builds, deploy {some_of(others)}")
+        return [line for line in lines if line not in self._said_early]
+
+    def _advice(self, commands: Sequence[WholeCommand]) -> str:
         if self._is_declared:
             how = f"set {self._declared(commands[0])} for {self._options.model} in the cluster file"
-            return "\n".join([*lines, f"{self._gains(commands)}: {how}"])
-        command_lines = _lines(commands, set())
-        self._has_given_commands, self.offered_lines = True, command_lines if len(commands) == 1 else ()
-        if others := commands[0].other_dockerfiles:
-            lines.append(f"for another of its builds, deploy {some_of(others)}")
-        instead = ". For that, run this instead" if offers_in(own.findings) and not with_plan else ""
-        return "\n".join([*lines, f"{self._gains(commands)}{instead}:", "", *command_lines])
+            return f"{self._gains(commands)}: {how}"
+        lines = _lines(commands, set())
+        self.offered_lines = lines if len(commands) == 1 else ()
+        return "\n".join([f"{self._gains(commands)}:", "", *lines])
 
     def _of_other_services(self, own: Attempt) -> str:
         """For an app that lacks nothing itself."""
@@ -159,7 +240,7 @@ class Hint:
         if self._attempt is None and (command := self.container_command()) is not None:
             message = self._with_container(str(error), command)
         else:
-            message = "\n\n".join(filter(None, [self.completed(str(error)), self.text()]))
+            message = "\n\n".join(filter(None, [self.completed(str(error)), self.text(has_failed=True)]))
         if message != str(error):
             error.args = (message,)
 
@@ -183,14 +264,23 @@ class Hint:
 
     def _better_commands(self, own: Attempt) -> list[WholeCommand]:
         """A command that another message has offered is complete, unless a container is better."""
-        from idunno.planner.advice.whole_command import whole_commands
-
         is_offered = bool(offers_in(own.findings))
         if self._planned_for != own:
             self._planned_for, self._commands = own, []
             with _optional():
-                self._commands = self._allowed(whole_commands(own))
+                self._commands = self._allowed(self._whole_commands(own))
         return [one for one in self._commands if one.gains or (self._additions(one) and not is_offered)]
+
+    def _whole_commands(self, own: Attempt) -> list[WholeCommand]:
+        """CUDA libraries count for a container only if its build avoids them."""
+        from idunno.client.deploy.early.sandbox_costs import CUDA, takes_cpu_build
+        from idunno.planner.advice.whole_command import whole_commands
+
+        if self._installs_cuda():
+            commands = whole_commands(replace(own, findings=[*own.findings, CUDA]))
+            if all(takes_cpu_build(one) for one in commands):
+                return commands
+        return whole_commands(own)
 
     def _allowed(self, commands: list[WholeCommand]) -> list[WholeCommand]:
         if IS_TRIAL.get():
@@ -205,6 +295,8 @@ class Hint:
         additions = {
             "it is built and started as its owner says": is_carried or has_variables,
             "`--command` saves its model before it serves": whole.command != given.command and not is_carried,
+            "`--env-file` sets its variables": whole.env_file != given.env_file,
+            "`--env` sets its variables": whole.env != given.env and not has_variables,
             "`--fetch` stores its downloads": whole.fetch != given.fetch,
             "`--fetch-only` takes just its default": whole.fetch_only != given.fetch_only,
             "`--release` runs its release step at every start": whole.release != given.release,
@@ -290,14 +382,6 @@ async def offered_gpus(client: Base, request: DeployRequest, options: ProjectOpt
             if await machines.has_free_gpus(client, request.model, needs, request.counts, is_trial=is_trial):
                 return count
     return 0
-
-
-async def warn_of_needs(hint: Hint, found: FoundModel, listener: Listener) -> None:
-    """Before the upload and the installation, which may take minutes."""
-    if found.image is not None:
-        hint.set_container()
-    for text in await asyncio.to_thread(hint.read, found) if hint.is_on else ():
-        listener.warn(f"warning: {text}")
 
 
 @asynccontextmanager

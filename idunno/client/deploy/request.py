@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field, replace
 
 from idunno.client.connection.base import log
@@ -82,12 +83,21 @@ class Listener:
     building: Callable[[str], None] | None = None  # gets the newest line of an engine, and "" at its end
     completed: Callable[[str], str] = lambda text: text  # completes the commands in a notice
     found: Callable[[Finding], None] = lambda finding: None  # gets what the run shows, for the hint
+    pausing: Callable[[], AbstractContextManager[None]] = nullcontext  # the context of a prompt
+    said_early: set[str] = field(default_factory=set)  # the notices that later steps leave out
 
     def inform(self, text: str) -> None:
-        (self.told or log.info)(self.completed(text))
+        if text.strip() not in self.said_early:
+            (self.told or log.info)(self.completed(text))
 
     def warn(self, text: str) -> None:
-        (self.told or log.warning)(self.completed(text))
+        if text.strip() not in self.said_early:
+            (self.told or log.warning)(self.completed(text))
+
+    def warn_once(self, text: str) -> None:
+        """Warn of something ahead of the step that usually does."""
+        self.warn(text)
+        self.said_early.add(text.strip())
 
     def report(self, *findings: Finding) -> None:
         """Warn of what the run has shown."""

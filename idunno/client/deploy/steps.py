@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import AsyncExitStack
-from dataclasses import replace
 
 from idunno.client.connection.base import DEPLOY_S, Base
 from idunno.client.containers.serving_python import with_serving_python
@@ -11,9 +10,10 @@ from idunno.client.deploy.announcing import announce_plan
 from idunno.client.deploy.checking import check_arguments, check_ports, check_request
 from idunno.client.deploy.container_choice import with_device
 from idunno.client.deploy.dropping import keep_options
+from idunno.client.deploy.early.forewarning import Forewarning
 from idunno.client.deploy.fetched import add_fetched
 from idunno.client.deploy.finding import find_source, with_locality
-from idunno.client.deploy.hint import Hint, hinting, warn_of_needs
+from idunno.client.deploy.hint import Hint, hinting
 from idunno.client.deploy.planning import VersionPlan, plan_version
 from idunno.client.deploy.reporting import report_version
 from idunno.client.deploy.request import DeployRequest, Listener
@@ -35,23 +35,24 @@ async def run_deploy(client: Base, request: DeployRequest, listener: Listener) -
             listener.warn(kept)
         hint = Hint(request, may_read=client._may_build)
         async with hinting(client, hint, request, listener):
-            with_hint = replace(listener, completed=hint.completed, found=hint.observed.append)
-            return await _steps(client, request, with_hint, hint)
+            return await _steps(client, request, hint.joined_to(listener), hint)
 
 
 async def _steps(client: Base, request: DeployRequest, listener: Listener, hint: Hint) -> ModelInfo:
     checked = await check_request(client, request)
     hint.set_config(checked.provisions.config)
+    forewarning = Forewarning(client, request, hint, listener)
+    await forewarning.before_build()
     async with AsyncExitStack() as copies:  # downloads and saved objects, which the upload reads
         source = await find_source(client, request, checked.provisions, listener, copies)
         provisions = await with_secrets(client, request.model, checked.provisions, source.found.secrets)
         checked = checked._replace(provisions=provisions)
         await check_ports(client, request, checked.provisions.config, source.found, hint)
         if request.project.fetches:  # that start may fail for what else is lacking
-            await warn_of_needs(hint, source.found, listener)
+            await forewarning.before_upload(source.found)
         source = await add_fetched(client, request, checked, source, listener, copies)
         if not request.project.fetches:
-            await warn_of_needs(hint, source.found, listener)
+            await forewarning.before_upload(source.found)
         plan = await plan_version(client, request, checked, source)
         announce_plan(plan, listener)
         deadline = client._deadline(DEPLOY_S + _loads_s(plan))

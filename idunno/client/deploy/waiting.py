@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import shlex
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, ModelFailed, NotFound
 from idunno.client.connection.base import POLL_PAUSE_S, Base, Deadline
+from idunno.client.deploy.early.starting import StartWatch
+from idunno.client.deploy.hint import HINTS
 from idunno.client.deploy.reporting import report_signature
 from idunno.client.deploy.request import Listener
 from idunno.client.deploy.setup_progress import reporting_setup
@@ -28,7 +30,7 @@ from idunno.models.findings import (
     offers_in,
     with_findings,
 )
-from idunno.models.kinds import FoundModel
+from idunno.models.kinds import FoundModel, kind
 from idunno.models.known.credentials import redacted
 from idunno.planner.runs.options import ProjectOptions
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
@@ -50,16 +52,21 @@ async def await_version(
     model, version, source = plan.request.model, submitted.info.version, plan.source
     gate = Gate(client, model, version, deadline)
     told = source.found.notes
+    watch = StartWatch(client, submitted.info, listener, runs_code=kind(plan.spec.runtime).runs_code)
     async with reporting_setup(
         client, submitted.info, deadline, listener.inform, listener.warn, told, shows_log=source.found.image is not None
     ):
-        deployed = until_deployed(client, submitted.info, deadline, listener.progress, submitted.message)
+        deployed = until_deployed(client, submitted.info, deadline, watch.on_progress, submitted.message)
         try:
-            info = await (gate.during(deployed, source.checks) if source.checks else deployed)
+            async with watch.running():
+                info = await (gate.during(deployed, source.checks) if source.checks else deployed)
         except IdunnoError as error:
             if isinstance(error, ModelFailed):
                 await _add_causes(client, model, version, error, listener)
-                offers = explain_failure(error, source.found, source.project)
+                is_printed = HINTS.get() is not None  # a program may see nothing but the error
+                if is_printed and watch.shown_output:
+                    error.__notes__ = []
+                offers = explain_failure(error, source.found, source.project, listener.said_early if is_printed else ())
                 listener.found(Finding(Kind.FAILED_LOAD, "", "", offers=offers))
             if gate.signature is not None:  # a refused version stores none, but its warnings may name the cause
                 report_signature(plan, gate.signature, listener)
@@ -148,10 +155,14 @@ async def _is_repeated_by(client: Base, sent: DeployModel, version: int) -> bool
     )
 
 
-def explain_failure(error: ModelFailed, found: FoundModel, project: ProjectOptions) -> tuple[Offer, ...]:
-    """Add what the version lacked to the error, and the deploys to try next, which it returns."""
+def explain_failure(
+    error: ModelFailed, found: FoundModel, project: ProjectOptions, said: Collection[str] = ()
+) -> tuple[Offer, ...]:
+    """Add what the version lacked to the error, and the deploys to try next, which it returns.
+    `said`: the warnings that its reader has seen."""
     pythons = [text for text in found.other_pythons if text not in str(error)]
-    lines = [f"warning: {text}" for text in (*pythons, *found.warnings)]
+    warnings = [str(one) for one in found.findings if one.offers or f"warning: {one}" not in said]
+    lines = [f"warning: {text}" for text in (*pythons, *warnings)]
     if replaced := _replaced_entry_point(found, project.command):
         lines.append(replaced)
     offers = _next_deploys(found, project, findings_of(error))
@@ -170,7 +181,7 @@ def _next_deploys(found: FoundModel, project: ProjectOptions, causes: Sequence[F
     may_relax = project.path and not (project.relax or project.container)
     if may_relax and any(one.remedy.relax for one in causes):
         return tuple(replace(one, relax=True).offer() for one in apps or [project])
-    return (project.offer(),) if found.unused_env_file and not apps else ()
+    return ()
 
 
 def _replaced_entry_point(found: FoundModel, command: str) -> str:

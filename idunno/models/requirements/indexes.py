@@ -16,13 +16,22 @@ _PUBLIC: Final = re.compile(
 _MIRROR: Final = re.compile(r"(pypi[.-])?mirrors?\.[^/]+(/(repository|pypi|web|simple))*")
 """The host and path by which an index calls itself a mirror."""
 _CUDA: Final = re.compile(r"nvidia-(cublas|cudnn|cuda-\w+)(-cu\d+)?|cuda-toolkit")
-_REMEDY: Final = (
-    "For PyTorch without them, pin or lock `torch==VERSION+cpu`, remove any nvidia-* pins, and run `pip config set "
-    "global.extra-index-url https://download.pytorch.org/whl/cpu` on each worker, or put that wheel into wheels/: "
-    "see `idunno docs packages`"
+_CPU_BUILD: Final = re.compile(r"\+cpu|%2Bcpu|/whl/cpu")
+_CPU_INDEX: Final = (
+    "run `pip config set global.extra-index-url https://download.pytorch.org/whl/cpu` on each worker, and for "
+    "`--fetch` on this machine: see `idunno docs packages`"
 )
-CUDA_NOTICE: Final = f"warning: these packages bring several GB of CUDA libraries, which a CPU does not use. {_REMEDY}"
-TORCH_NOTE: Final = f"torch brings several GB of CUDA libraries, unless the workers' pip finds a CPU build. {_REMEDY}"
+CUDA_NOTICE: Final = (
+    "warning: these packages bring several GB of CUDA libraries, which a CPU does not use. For PyTorch without them, "
+    f"remove any nvidia-* pins, and {_CPU_INDEX}"
+)
+TORCH_NOTE: Final = f"warning: PyPI's PyTorch brings several GB of CUDA libraries, which a CPU does not use. "
+    f"To avoid them, {_CPU_INDEX}"
+
+
+def is_cpu_build(text: str) -> bool:
+    """Whether a requirement, a wheel's name or a Dockerfile names PyTorch's build for CPUs."""
+    return bool(_CPU_BUILD.search(text))
 
 
 def is_cuda(package: str) -> bool:

@@ -1,0 +1,1 @@
+"""What a deploy says before its waits, and during them."""
