@@ -25,8 +25,10 @@ CUDA_NOTICE: Final = (
     "warning: these packages bring several GB of CUDA libraries, which a CPU does not use. For PyTorch without them, "
     f"remove any nvidia-* pins, and {_CPU_INDEX}"
 )
-TORCH_NOTE: Final = f"warning: PyPI's PyTorch brings several GB of CUDA libraries, which a CPU does not use. "
+TORCH_NOTE: Final = (
+    "warning: PyPI's PyTorch brings several GB of CUDA libraries, which a CPU does not use. "
     f"To avoid them, {_CPU_INDEX}"
+)
 
 
 def is_cpu_build(text: str) -> bool:
