@@ -576,8 +576,11 @@ def _show_plan(request: DeployRequest) -> None:
     from idunno.client.deploy.dry_run import dry_run
 
     request, has_container, earlier, kept_note = _with_settings(request)
+    is_first = not request.project.prefers_app  # which it does once an app serves
     try:
-        plan = dry_run(request, str(request.path), remembers_container=has_container, earlier=earlier)
+        plan = dry_run(
+            request, str(request.path), remembers_container=has_container, earlier=earlier, is_first=is_first
+        )
     except InvalidArgument:
         if kept_note:  # a kept option may be the cause
             note(kept_note)

@@ -79,7 +79,7 @@ def _offering_early(meta: dict[str, Any], hint: Hint) -> Iterator[None]:
         yield
         if hint.offered_lines and _HAS_OFFERED_EARLY not in meta:
             meta[_HAS_OFFERED_EARLY] = True
-            if click.confirm("Run that instead of your command?", err=True):
+            if click.confirm("Run that instead? With no, your own command continues.", err=True):
                 raise _Replacement
 
 

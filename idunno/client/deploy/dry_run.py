@@ -127,6 +127,7 @@ def dry_run(
     *,
     remembers_container: bool = False,
     earlier: Earlier | None = None,
+    is_first: bool = False,
 ) -> DeployPlan:
     """The steps of a deploy that need no cluster. Raises InvalidArgument, OSError."""
     access = Access(tuple(request.secrets), tuple(request.ports))
@@ -134,6 +135,8 @@ def dry_run(
         request, project=replace(request.project, model=request.model, access=access, needs=request.needs)
     )
     hint = Hint(request)
+    if is_first:
+        hint.set_first()
     try:
         if is_container(request, is_remembered=remembers_container):
             hint.set_container()

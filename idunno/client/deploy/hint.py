@@ -23,7 +23,6 @@ from idunno.models.hosted.access import Access
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.links import links_in
 from idunno.models.kinds import FoundModel
-from idunno.models.requirements.indexes import CUDA_NOTICE, TORCH_NOTE
 from idunno.planner.builds.places import is_image
 from idunno.planner.runs.supplied import with_name
 
@@ -39,7 +38,7 @@ HINTS: ContextVar[list[Hint] | None] = ContextVar("hints", default=None)
 OFFER: ContextVar[Callable[[Hint], AbstractContextManager[None]] | None] = ContextVar("offer", default=None)
 """That command's context for printing an early hint. It then asks, and raises on a yes."""
 IS_TRIAL: ContextVar[bool] = ContextVar("is_trial", default=False)
-"""A temporary node has no use for a volume, and no target for a link."""
+"""A temporary node has no use for a volume, or a stop timeout, and no target for a link."""
 
 
 class Hint:
@@ -57,6 +56,7 @@ class Hint:
         self._is_declared = path is not request.path
         has_second_process = request.counts.ask_for_several or request.rollout.is_trial
         self._allows_volume = not (IS_TRIAL.get() or has_second_process or request.rollout.strict)
+        self._is_first = False
         self._attempt: Attempt | None = None
         self._planned_for: Attempt | None = None
         self._commands: list[WholeCommand] = []
@@ -86,6 +86,10 @@ class Hint:
 
     def set_config(self, config: ModelConfig) -> None:
         self._options = replace(self._options, config=config)
+
+    def set_first(self) -> None:
+        """No worker has the project's packages yet, so their size counts for a container."""
+        self._is_first = True
 
     def set_ports_need_container(self) -> None:
         self._options = replace(self._options, ports_need_container=True)
@@ -122,25 +126,12 @@ class Hint:
         return _shown(self._attempt.guesses) if self._attempt else []
 
     def cuda_warning(self) -> str:
-        """One for all that the list of packages, a fetch and the workers say; "" if there is none.
-        It names a command only if the hint's does not avoid those libraries."""
-        from idunno.client.deploy.early.sandbox_costs import CUDA
-
-        if not self._installs_cuda():
-            return ""
-        if (command := self.container_command()) is not None and Gain.CPU_TORCH in command.gains:
-            return f"warning: {CUDA}"
-        has_pins = (
-            self._attempt is not None and self._attempt.found is not None and CUDA_NOTICE in self._attempt.found.notes
-        )
-        return CUDA_NOTICE if has_pins else TORCH_NOTE
-
-    def _installs_cuda(self) -> bool:
-        from idunno.client.deploy.early.sandbox_costs import installs_cuda
+        """It stands for what the list of packages, a fetch and the workers would each say."""
+        from idunno.client.deploy.early.cuda import cuda_warning
 
         with _optional():
-            return self._attempt is not None and installs_cuda(self._attempt)
-        return False
+            return cuda_warning(self._own(), self.container_command())
+        return ""
 
     def completed(self, message: str) -> str:
         """The message to show, with all that is lacking in each command that it offers. Those
@@ -177,7 +168,7 @@ class Hint:
     def early_text(self) -> str:
         """The hint before a first deploy's upload; "" if it has been given, or if the deploy is
         likely to work as it is."""
-        from idunno.client.deploy.early.sandbox_costs import has_minor_gains
+        from idunno.client.deploy.early.minor_gains import has_minor_gains
 
         own = self._own()
         commands = self._better_commands(own) if self._attempt else []
@@ -273,18 +264,18 @@ class Hint:
 
     def _whole_commands(self, own: Attempt) -> list[WholeCommand]:
         """CUDA libraries count for a container only if its build avoids them."""
-        from idunno.client.deploy.early.sandbox_costs import CUDA, takes_cpu_build
+        from idunno.client.deploy.early.cuda import IN_SANDBOX, sandbox_installs_cuda, takes_cpu_build
         from idunno.planner.advice.whole_command import whole_commands
 
-        if self._installs_cuda():
-            commands = whole_commands(replace(own, findings=[*own.findings, CUDA]))
+        if self._is_first and sandbox_installs_cuda(own):
+            commands = whole_commands(replace(own, findings=[*own.findings, IN_SANDBOX]))
             if all(takes_cpu_build(one) for one in commands):
                 return commands
         return whole_commands(own)
 
     def _allowed(self, commands: list[WholeCommand]) -> list[WholeCommand]:
         if IS_TRIAL.get():
-            commands = [replace(one, links=()) for one in commands]
+            commands = [replace(one, links=(), stop_timeout_s=0) for one in commands]
         return commands if self._allows_volume else [replace(one, volumes=()) for one in commands]
 
     def _additions(self, command: WholeCommand) -> list[str]:
@@ -329,10 +320,12 @@ class Hint:
             "fetch": options.fetch != given.fetch,
             "fetch_only": options.fetch_only != given.fetch_only and options.fetch_only,
             **{f"env.{name}": text for name, text in options.env.items() if name not in given.env},
+            "env_file": options.env_file != given.env_file and str(options.env_file),
             "secrets": options.access.secrets != given.access.secrets and options.access.secrets,
             "network": options.access.ports != given.access.ports and options.access.ports,
             "config.volumes": command.volumes and [*given.config.volumes, *command.volumes],
             "config.links": command.links and [*map(str, links_in(given.config.links)), *command.links],
+            "config.stop_timeout": command.stop_timeout_s,
         }
         return ", ".join(f"`{key} = {json.dumps(value)}`" for key, value in values.items() if value)
 

@@ -56,6 +56,7 @@ class Forewarning:
 
     async def _give(self) -> None:
         hint, listener = self._hint, self._listener
+        hint.set_first()
         await hint.offer_gpus(self._client, self._request)
         cuda_warning = await asyncio.to_thread(hint.cuda_warning)
         command = await asyncio.to_thread(hint.early_text)

@@ -1,0 +1,85 @@
+"""The order in which a first deploy says things, on a real node."""
+
+import os
+import pty
+import select
+import subprocess
+import sys
+from contextlib import suppress
+
+import pytest
+
+from tests.cluster.harness import Cluster, free_ports
+
+pytestmark = pytest.mark.cluster
+PREDICT = "def predict(batch: list):\n    return batch\n"
+NEEDS_KEY = f"import os\nos.environ['KEY']\n{PREDICT}"
+QUESTION = "[y/N]"
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster(1) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def project(cluster, tmp_path):
+    yield tmp_path
+    cluster.run("undeploy", "m")
+
+
+def on_terminal(cluster, project, *replies):
+    """The status and output of a deploy. The reply None is a SIGTERM."""
+    ours, theirs = pty.openpty()
+    words = [sys.executable, "-m", "idunno", "deploy", "m", str(project)]
+    process = subprocess.Popen(words, stdin=theirs, stdout=theirs, stderr=theirs, env=cluster.environment(None))
+    os.close(theirs)
+    said, asked = "", 0
+    with open(ours, "r+b", buffering=0) as terminal, suppress(OSError):  # the command has ended
+        while select.select([terminal], [], [], 60)[0]:
+            said += terminal.read(9999).decode(errors="replace")
+            if said.count(QUESTION) > asked:
+                process.terminate() if replies[asked] is None else terminal.write(f"{replies[asked]}\n".encode())
+                asked += 1
+    assert asked == len(replies), said
+    return process.wait(60), said
+
+
+def test_a_terminal_offers_the_command_before_the_upload(cluster, project):
+    (project / "model.py").write_text(NEEDS_KEY)
+    (project / ".env").write_text("KEY=1\n")
+    assert on_terminal(cluster, project, None)[0] != 0
+    status, said = on_terminal(cluster, project, "y")
+    assert status == 0
+    assert "version 1 is deployed" in said  # nothing was uploaded before
+
+
+def test_after_a_no_or_in_a_script_the_deploy_goes_on(cluster, project):
+    (project / "model.py").write_text(NEEDS_KEY)
+    (project / ".env").write_text("KEY=1\n")
+    said = cluster.run("deploy", "m", str(project)).stderr
+    assert said.index("  idunno deploy m") < said.index("KeyError")
+    assert said.count("is left out") == 1
+    assert on_terminal(cluster, project, "n", "y")[0] == 0
+
+
+def test_the_first_crash_shows_before_the_further_attempts(cluster, project):
+    (project / "model.py").write_text(f"import time\ntime.sleep(1.5)\n{NEEDS_KEY}")
+    said = cluster.run("deploy", "m", str(project), "--network", "5432").stderr  # with a network, it is tried again
+    assert said.index("Traceback") < said.rindex("n1: failed")
+    assert said.count("Traceback") == 1
+
+
+def test_a_refused_download_shows_during_the_start_and_in_the_last_line(cluster, project):
+    (project / "model.py").write_text(f"""
+import contextlib, time, urllib.request
+with contextlib.suppress(OSError):
+    urllib.request.urlretrieve("http://127.0.0.1:{free_ports(1)}/voices", "voices")
+time.sleep(3)
+{PREDICT}""")
+    done = cluster.run("deploy", "m", str(project))
+    assert done.returncode == 0
+    assert done.stderr.index("refused a download") < done.stderr.index("n1: ready")
+    assert done.stderr.count("refused a download") == 1
+    assert "refused a download" in done.stdout
