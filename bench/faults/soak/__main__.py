@@ -5,12 +5,15 @@
 
 It checks every answer, and exits with 1 if one was wrong or lost, a request to a healthy node
 failed, a process outlived its node, or memory kept growing. With --upgrade-from, the cluster starts
-on that release, and is upgraded node by node under all loads that the release can serve.
+on that release, 0.7.0 or later, and is upgraded node by node under all loads that 0.7.0 can serve.
 
-After the upgrade, it adds an app in a container, an app with a volume, a domain with a wildcard
-certificate, and a container that calls two deployments through links. The volume's app may fail
-while a fault hits its holder, but must keep every write that it has acknowledged. Without --chat,
-the chat model is a tiny one with random weights.
+Among them are an app in a container, an app with a volume, a domain with a wildcard certificate,
+and a container that calls two deployments through links. The volume's app may fail while a fault
+hits its holder, but must keep every write that it has acknowledged. Without --chat, the chat model
+is a tiny one with random weights.
+
+After the upgrade, it adds slow uploads and downloads, which are compared byte for byte, and an app
+that sleeps between its requests.
 
 A node's memory grows at first, up to these bounds: Raft's log cache, the worker's history of tasks,
 and the records of finished jobs and durable requests until they expire.
@@ -41,7 +44,18 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from bench.faults.soak import chats, containers, datasets, domain, links, loads, volumes, web_apps
+from bench.faults.soak import (
+    chats,
+    containers,
+    datasets,
+    domain,
+    links,
+    loads,
+    sleepers,
+    slow_clients,
+    volumes,
+    web_apps,
+)
 from bench.faults.soak.clients import Clients, Excused
 from bench.faults.soak.hosts import CLIENT, OUTAGE_S, Host, enter_private_network, send, until
 from bench.faults.soak.inputs import Inputs
@@ -168,11 +182,12 @@ class Soak:
         self.begin(chats.Responses(world), chats.Messages(world), chats.TokenCounts(world))
         self.begin(loads.LimitedKey(world), datasets.Schedule(world))
         self.begin(loads.Placed(world), web_apps.WebApp(world), datasets.DeltaRuns(world))
-        self.upgrade()
-        self.raise_version()
         volume = volumes.Volume(world)
         self.begin(containers.Container(world), volume, volumes.VolumeChanges(world, volume))
         self.begin(domain.Domain(world), links.Links(world))
+        self.upgrade()
+        self.raise_version()
+        self.begin(slow_clients.SlowDownloads(world), slow_clients.SlowUploads(world), sleepers.Sleeper(world))
         threading.Thread(target=self.sample, daemon=True).start()
         self.journal.note("all loads run")
         deadline = time.monotonic() + 60 * minutes
