@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, ModelFailed, NotFound
 from idunno.client.connection.base import POLL_PAUSE_S, Base, Deadline
 from idunno.client.deploy.early.starting import StartWatch
-from idunno.client.deploy.hint import HINTS
+from idunno.client.deploy.hint import HINTS, IS_TRIAL
 from idunno.client.deploy.reporting import report_signature
 from idunno.client.deploy.request import Listener
 from idunno.client.deploy.setup_progress import reporting_setup
@@ -52,7 +52,8 @@ async def await_version(
     model, version, source = plan.request.model, submitted.info.version, plan.source
     gate = Gate(client, model, version, deadline)
     told = source.found.notes
-    watch = StartWatch(client, submitted.info, listener, runs_code=kind(plan.spec.runtime).runs_code)
+    runs_code = kind(plan.spec.runtime).runs_code
+    watch = StartWatch(client, submitted.info, listener, runs_code=runs_code, shows_log=not IS_TRIAL.get())
     async with reporting_setup(
         client, submitted.info, deadline, listener.inform, listener.warn, told, shows_log=source.found.image is not None
     ):

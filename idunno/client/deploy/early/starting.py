@@ -5,25 +5,28 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from idunno.base.tasks import begin, end
 from idunno.client.connection.base import Base
-from idunno.client.deploy.hint import IS_TRIAL
-from idunno.client.deploy.request import Listener
 from idunno.features.model_logs.client import last_output
 from idunno.features.refusals.client import refusals_of
 from idunno.scheduler.api.calls import ModelInfo
+
+if TYPE_CHECKING:
+    from idunno.client.deploy.request import Listener
 
 POLL_S: Final = 1.0
 """A deploy that ends sooner says it all once, in its report or its error."""
 
 
 class StartWatch:
-    """The watch over one version's start. `runs_code`: only then can it be refused anything."""
+    """The watch over one version's start. `runs_code`: only then can it be refused anything.
+    `shows_log`: False if the caller follows the log itself."""
 
-    def __init__(self, client: Base, info: ModelInfo, listener: Listener, *, runs_code: bool) -> None:
-        self._client, self._listener, self._runs_code = client, listener, runs_code
+    def __init__(self, client: Base, info: ModelInfo, listener: Listener, *, runs_code: bool, shows_log: bool) -> None:
+        self._client, self._listener = client, listener
+        self._runs_code, self._shows_log = runs_code, shows_log
         self._model, self._version = info.model, info.version
         self._failures: list[str] = []
         self.shown_output = ""
@@ -60,7 +63,7 @@ class StartWatch:
     async def _show_failures(self) -> None:
         """A failure's reason has no printed lines, since every user can read it."""
         failures = self._failures
-        if failures and not (self.shown_output or IS_TRIAL.get()):  # a trial follows its log
+        if failures and self._shows_log and not self.shown_output:
             self.shown_output = await last_output(self._client, self._model, self._version)
             if self.shown_output:
                 self._listener.warn(self.shown_output)

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from idunno.base.errors import ModelFailed
-from idunno.client.deploy.early import forewarning
+from idunno.client.deploy import announcing
 from idunno.client.deploy.finding import find_local_files
 from idunno.client.deploy.hint import Hint
 from idunno.client.deploy.request import DeployRequest, Listener
@@ -39,12 +39,12 @@ def begin(tmp_path, monkeypatch):
 
     async def begin(files, serving=None, **options):
         write_files(Path(), APP | files)
-        monkeypatch.setattr(forewarning, "serving_version", AsyncMock(return_value=serving))
-        monkeypatch.setattr(forewarning, "choose_container", AsyncMock(return_value=options.get("container")))
+        monkeypatch.setattr(announcing, "serving_version", AsyncMock(return_value=serving))
+        monkeypatch.setattr(announcing, "choose_container", AsyncMock(return_value=options.get("container")))
         request, told = DeployRequest("demo", ".", project=ProjectOptions(model="demo", path=".", **options)), []
         hint = Hint(request)
         listener = hint.joined_to(Listener(told.append))
-        step = forewarning.Forewarning(None, request, hint, listener)
+        step = announcing.Forewarning(None, request, hint, listener)
         await step.before_build()
         found = None if options.get("container") else find_local_files(".", request)
         if found is not None:
