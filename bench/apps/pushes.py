@@ -39,12 +39,17 @@ COMMAND = "uvicorn main:app --port $PORT"
 WEIGHTS = ["config.json", "model.safetensors", "tokenizer.json", "tokenizer_config.json"]
 
 
+class QuietHandler(SimpleHTTPRequestHandler):
+    def log_message(self, *arguments):
+        pass
+
+
 @contextmanager
 def torch_wheel(folder):
     """Yields the URL of a folder with it, since a build reads no folder of this machine."""
     download = ["pip", "download", "--quiet", "--no-deps", "--python-version", "3.11", "--dest", folder, TORCH]
     subprocess.run([sys.executable, "-m", *download], check=True)
-    with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=folder)) as server:
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(QuietHandler, directory=folder)) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         yield f"http://127.0.0.1:{server.server_port}/"
         server.shutdown()

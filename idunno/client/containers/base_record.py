@@ -10,7 +10,8 @@ from typing import Final
 import msgspec
 from blake3 import blake3
 
-from idunno.client.containers.project_layers import content_key, named_members
+from idunno.base.text import some_of
+from idunno.client.containers.project_layers import content_key, entries_in, named_members
 from idunno.models.fetched.layers import digests_of
 from idunno.models.images.image import Layer, SavedImage
 from idunno.models.kinds.digests import file_digest
@@ -21,10 +22,26 @@ WHITEOUT: Final = ".wh."
 """In a layer, a name that begins so removes a file."""
 
 
+class BaseKey(msgspec.Struct, frozen=True):
+    """What a base is built from."""
+
+    architecture: str
+    instructions: str  # their digest
+    files: dict[str, str]  # the digest of each file that it copies
+
+    def difference_from(self, old: BaseKey) -> str:
+        """In words; "" if there is none."""
+        if self.architecture != old.architecture:
+            return "the workers' architecture"
+        if names := sorted({name for name, _ in self.files.items() ^ old.files.items()}):
+            return some_of(names)
+        return "its Python, packages or start command" if self.instructions != old.instructions else ""
+
+
 class BaseRecord(msgspec.Struct, frozen=True):
     """Which layers of an image are its base, and what they were built from."""
 
-    key: str  # as `base_key` returns it
+    key: BaseKey
     built: datetime
     base: list[Layer]  # from the lowest up
     above: list[str]  # the digests of the layers with the project's files
@@ -46,19 +63,19 @@ class _History(msgspec.Struct, frozen=True):
 def obstacle_to(parts: Parts, context: BuildContext) -> str:
     """Why only an engine can make the image, or ""."""
     if sys.platform == "win32":
-        return "an engine sets the modes of files from Windows"
+        return "files on Windows have no modes, which only an engine adds"
     if any((context.root / name).is_symlink() for names in parts.data for name in names):
-        return "an engine resolves the symbolic links among its data files"
+        return "some of its data files are symbolic links"
     if any(PurePosixPath(name).name.startswith(WHITEOUT) for name in context.entries):
         return f"the name of one of its files begins with {WHITEOUT}"
     return parts.obstacle
 
 
-def base_key(parts: Parts, context: BuildContext, architecture: str) -> str:
-    """The same for the same instructions and input files. Raises OSError."""
-    members = named_members(context, parts.inputs)
-    followed = [file_digest(context.root / name) for name in parts.inputs if (context.root / name).is_file()]
-    return blake3(ascii((architecture, parts.instructions, content_key(members), followed)).encode()).hexdigest(16)
+def base_key(parts: Parts, context: BuildContext, architecture: str) -> BaseKey:
+    """It ignores the files' modes, which depend on the umask of a checkout. Raises OSError."""
+    names = [name for name in entries_in(context, parts.inputs) if (context.root / name).is_file()]
+    files = {ascii(name)[1:-1]: file_digest(context.root / name) for name in names}
+    return BaseKey(architecture, blake3(ascii(parts.instructions).encode()).hexdigest(16), files)
 
 
 def record_of(image: SavedImage, parts: Parts, context: BuildContext) -> BaseRecord | None:

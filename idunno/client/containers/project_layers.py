@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import posixpath
 import stat
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 from blake3 import blake3
 
@@ -17,12 +17,16 @@ from idunno.planner.dockerfiles.parts import CodeCopy
 from idunno.planner.dockerfiles.syntax import in_app
 
 
-def named_members(context: BuildContext, names: Iterable[str]) -> list[Added]:
-    """COPY takes only the content of a named folder, so the folder gets the default mode."""
+def entries_in(context: BuildContext, names: Sequence[str]) -> list[str]:
+    """The named files, and all below the named folders, whose names end with "/"."""
     files = {name for name in names if not name.endswith("/")}
-    folders = tuple(name for name in names if name.endswith("/"))
-    chosen = [name for name in context.entries if name in files or name.startswith(folders) or "./" in folders]
-    return _with_folders([_member(context, name) for name in chosen])
+    folders = tuple("" if name == "./" else name for name in names if name.endswith("/"))
+    return [name for name in context.entries if name in files or name.startswith(folders)]
+
+
+def named_members(context: BuildContext, names: Sequence[str]) -> list[Added]:
+    """COPY takes only the content of a named folder, so the folder gets the default mode."""
+    return _with_folders([_member(context, name) for name in entries_in(context, names)])
 
 
 def code_members(context: BuildContext, code: CodeCopy) -> list[Added]:

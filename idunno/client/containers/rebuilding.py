@@ -19,7 +19,7 @@ from idunno.client.containers.stored_base import BuildNeeded, stored_base
 from idunno.planner.builds.plans import ContainerPlan
 from idunno.scheduler.api.applications import StoredModel
 
-RENEWAL: Final = "`--rebuild` gets new packages and security fixes"
+RENEWAL: Final = "`deploy --rebuild` gets new packages and security fixes"
 
 
 async def without_build(

@@ -36,7 +36,7 @@ async def stored_base(
     """Raises BuildNeeded, OSError."""
     version = serving.settings.version
     if options.fetches:
-        raise BuildNeeded("`--fetch` starts it on this machine")
+        raise BuildNeeded("`--fetch` runs the app on this machine; without it, a deploy keeps the fetched files")
     if obstacle := await in_thread(obstacle_to, parts, context):
         raise BuildNeeded(obstacle)
     if serving.other_authors != []:
@@ -46,8 +46,9 @@ async def stored_base(
         raise BuildNeeded(f"version {version} has no record of its build")
     try:
         record = msgspec.json.decode(await _content(client, files, BASE_RECORD_PATH), type=BaseRecord)
-        if record.key != await in_thread(base_key, parts, context, architecture):
-            raise BuildNeeded(f"its packages, Python, start or architecture differ from those of version {version}")
+        key = await in_thread(base_key, parts, context, architecture)
+        if changed := key.difference_from(record.key):
+            raise BuildNeeded(f"of a change in {changed} since version {version}")
         keeps_fetched = has_fetched(serving) and options.fetch is not False
         return await _read_base(client, serving, files, record, keeps_fetched=keeps_fetched)
     except (IdunnoError, msgspec.MsgspecError) as error:

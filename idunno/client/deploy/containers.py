@@ -107,6 +107,8 @@ async def find_container(
             await machines.check(client, request.model, StatedNeeds(container=other).before(needs))
 
     scratch, serving = copies.enter_context(scratch_folder()), await serving_version(client, request.model)
+    if plan.build and (left_out := _left_out_note(plan.build)):
+        listener.inform(left_out)
     if (made := await without_build(client, serving, plan, architecture, scratch, listener.inform)) is None:
         for text in _build_notes(plan.build) if plan.build else ():
             listener.inform(text)
@@ -150,8 +152,11 @@ def _build_notes(build: Build) -> Iterator[str]:
     yield from build.notes()
     sizes = build.context.sizes()
     yield f"the build gets {len(sizes):,} {'file' if len(sizes) == 1 else 'files'} ({size_text(sum(sizes.values()))})"
-    if left_out := "; ".join(summary(build.context.left_out, sizes)):
-        yield f"left out: {left_out}; .dockerignore and {IGNORE} change that"
+
+
+def _left_out_note(build: Build) -> str:
+    left_out = "; ".join(summary(build.context.left_out, build.context.sizes()))
+    return f"left out: {left_out}; .dockerignore and {IGNORE} change that" if left_out else ""
 
 
 def _why_private(private: dict[tuple[int, int], str], config: ModelConfig, name: str, path: Path) -> str:

@@ -72,6 +72,7 @@ def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint
     workers, differences = start.workers(), start.differences({*_supplied(plan), *start.secrets})
     if (old := plan.exported) is not None and old.container is not None:  # it knows more than its image says
         container = replace(container, port=container.port or old.container.port, path_words=old.container.path_words)
+        container = replace(container, python=old.container.python)
         if not (options.command or options.arguments):
             container = replace(container, command=old.container.command, framework=old.container.framework)
             container = replace(container, port_variable=old.container.port_variable)

@@ -6,7 +6,7 @@ import hashlib
 import posixpath
 import re
 import shlex
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Final
@@ -159,12 +159,18 @@ def _as_wheels(lines: Sequence[str]) -> list[str]:
 
 def _as_secret(lines: Sequence[str], done: Installation) -> str:
     """Returns its path. That names its content, which a builder's cache does not look at."""
-    text = public = "".join(f"{line}\n" for line in lines)
-    for word in credentials_in(text):
-        public = public.replace(word, "")
+    text = "".join(f"{line}\n" for line in lines)
+    credentials = list(credentials_in(text))
+    public = re.sub(r"://\S*", lambda url: _without(credentials, url[0]), text)
     name = f"packages-{hashlib.sha256(public.encode()).hexdigest()[:12]}"
     done.lists[name] = text.encode()
     return f"{SECRETS}/{name}"
+
+
+def _without(words: Iterable[str], text: str) -> str:
+    for word in words:
+        text = text.replace(word, "")
+    return text
 
 
 def _with_compiler(commands: Sequence[str]) -> list[str]:

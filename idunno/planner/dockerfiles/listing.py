@@ -61,6 +61,8 @@ class Listing:
     arguments: list[str] = field(default_factory=list)
     copied: list[str] = field(default_factory=list)
     """These two are the tool's."""
+    unlocked: list[str] = field(default_factory=list)
+    """The lines that the tool installs without a lock, with their URLs."""
     packages: list[str] = field(default_factory=list)
     """The listed ones, without URLs and hashes."""
     added: list[str] = field(default_factory=list)
@@ -177,6 +179,8 @@ def _read_for_tool(
     listing.copied += map(project.name_of, listing.pip.files)
     if listing.tool == "pdm" and is_locked:
         listed = list(_of_pdm_lock(listing, lock, selection))
+    if not (is_locked or tools.is_pylock(file)):
+        listing.unlocked = list(map(line_of, (one for one in listed if not one.requirement.startswith("-"))))
 
     member = ""
     for one in listed:

@@ -13,8 +13,8 @@ _FIXED: Final = re.compile(r"--hash[= ]|#sha\d+=|@[0-9a-f]{40}\b")
 """A URL with a hash or a whole commit id always has the same content."""
 _REMOTE_LIST: Final = re.compile(r"(-r|-c|--requirement|--constraint)\b.*://")
 _REMOTE_PACKAGE: Final = re.compile(r"(?!-).*(?<!file)://")
-_URL_OF_TOOL: Final = re.compile(r"""\b(url|file)"? *= *["']https?:|@ *https?://""")
-_LOCK: Final = re.compile(r"\.lock$|(^|/)pylock\.")
+_ARCHIVE: Final = re.compile(r"\.(whl|zip|tar|tgz)\b")
+"""A tool's other URLs are those of indexes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,9 +41,7 @@ class Parts:
 
 def has_mutable_url(listing: Listing) -> bool:
     """Whether a package, or a list of them, may change while the project's files do not."""
-    lines = [*listing.pip.lines, *listing.pip.constraints, *listing.added]
-    if any(_REMOTE_LIST.match(line) or (_REMOTE_PACKAGE.match(line) and not _FIXED.search(line)) for line in lines):
+    if listing.unlocked and listing.needs_git:
         return True
-    if not listing.tool or any(map(_LOCK.search, listing.copied)):
-        return False
-    return listing.needs_git or any(map(_URL_OF_TOOL.search, listing.texts.values()))
+    lines = [*listing.pip.lines, *listing.pip.constraints, *listing.added, *filter(_ARCHIVE.search, listing.unlocked)]
+    return any(_REMOTE_LIST.match(line) or (_REMOTE_PACKAGE.match(line) and not _FIXED.search(line)) for line in lines)

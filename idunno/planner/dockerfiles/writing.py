@@ -149,7 +149,9 @@ def _obstacle(listing: Listing, packages: Installation, after: list[str]) -> str
         return "the project is installed as a package"
     if any(line.startswith("RUN ") for line in after):
         return "a step of its build runs the project's code"
-    return "it installs from a URL without a hash or a commit id" if has_mutable_url(listing) else ""
+    return (
+        "a package's URL has no `#sha256=` or commit id, so its content may change" if has_mutable_url(listing) else ""
+    )
 
 
 def _code_copy(project: Project, apart: list[str]) -> CodeCopy:

@@ -33,6 +33,8 @@ FILES = {
 }
 COMMIT = "0123456789abcdef0123456789abcdef01234567"
 PACKAGE = '[project]\nname = "site"\nversion = "1"\n'
+UV = PACKAGE + 'dependencies = ["lib"]\n'
+INDEX = '[[tool.uv.index]]\nname = "own"\nurl = "https://example.org/simple"\n'
 
 
 def plan_of(folder, files, **options):
@@ -67,7 +69,19 @@ def test_code_data_and_this_machine_leave_the_key_alone(tmp_path, monkeypatch):
     ],
 )
 def test_each_input_of_the_base_changes_the_key(tmp_path, files, options):
-    assert key_of(tmp_path / "old", {}) != key_of(tmp_path / "new", files, **options)
+    assert key_of(tmp_path / "new", files, **options).difference_from(key_of(tmp_path / "old", {}))
+
+
+def test_the_umask_leaves_the_key_alone(tmp_path):
+    first = key_of(tmp_path, {})
+    (tmp_path / "requirements.txt").chmod(0o664)
+    build = plan_of(tmp_path, {}).build
+    assert base_key(build.written.parts, build.context, "amd64") == first
+
+
+def test_a_short_password_hides_no_change_of_a_pin(tmp_path):
+    lists = [f"--extra-index-url https://u:1@example.org/simple\nlib=={pin}" for pin in ("2.0", "2.10")]
+    assert key_of(tmp_path, {"requirements.txt": lists[0]}) != key_of(tmp_path, {"requirements.txt": lists[1]})
 
 
 @pytest.mark.parametrize(
@@ -82,6 +96,10 @@ def test_each_input_of_the_base_changes_the_key(tmp_path, files, options):
         ({"requirements.txt": "-r https://example.org/list.txt"}, True),
         ({"requirements.txt": "-e .", "pyproject.toml": PACKAGE}, True),
         ({"pyproject.toml": '[tool.poetry.dependencies]\nlib = {git = "https://example.org/lib"}'}, True),
+        ({"pyproject.toml": UV + '[tool.uv.sources]\nlib = {url = "https://example.org/lib-1.tar.gz"}'}, True),
+        ({"pyproject.toml": UV + '[tool.uv.sources]\nlib = {git = "https://example.org/lib"}'}, True),
+        ({"pyproject.toml": UV + INDEX + '[tool.uv.sources]\nlib = {index = "own"}'}, False),
+        ({"Pipfile": '[[source]]\nname = "pypi"\nurl = "https://pypi.org/simple"\n[packages]\nflask = "*"'}, False),
         ({"requirements.txt": "flask", ".wh.main.py": ""}, True),
     ],
 )
