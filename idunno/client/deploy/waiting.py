@@ -65,8 +65,8 @@ async def await_version(
             if isinstance(error, ModelFailed):
                 await _add_causes(client, model, version, error, listener)
                 is_printed = HINTS.get() is not None  # a program may see nothing but the error
-                if is_printed and watch.shown_output:
-                    error.__notes__ = []
+                if is_printed:
+                    error.__notes__ = [one for one in getattr(error, "__notes__", ()) if not watch.has_shown(one)]
                 offers = explain_failure(error, source.found, source.project, listener.said_early if is_printed else ())
                 listener.found(Finding(Kind.FAILED_LOAD, "", "", offers=offers))
             if gate.signature is not None:  # a refused version stores none, but its warnings may name the cause

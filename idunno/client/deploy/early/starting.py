@@ -29,8 +29,11 @@ class StartWatch:
         self._runs_code, self._shows_log = runs_code, shows_log
         self._model, self._version = info.model, info.version
         self._failures: list[str] = []
-        self.shown_output = ""
-        """The end of the log at the first crash."""
+        self._shown_output = ""  # the end of the log at the first crash
+
+    def has_shown(self, output: str) -> bool:
+        """Whether the first crash ended as this one does. Earlier lines may differ in a time."""
+        return output.rpartition("\n")[2] in self._shown_output.split("\n")
 
     def on_progress(self, info: ModelInfo) -> None:
         if info.version == self._version:
@@ -63,9 +66,9 @@ class StartWatch:
     async def _show_failures(self) -> None:
         """A failure's reason has no printed lines, since every user can read it."""
         failures = self._failures
-        if failures and self._shows_log and not self.shown_output:
-            self.shown_output = await last_output(self._client, self._model, self._version)
-            if self.shown_output:
-                self._listener.warn(self.shown_output)
+        if failures and self._shows_log and not self._shown_output:
+            self._shown_output = await last_output(self._client, self._model, self._version)
+            if self._shown_output:
+                self._listener.warn(self._shown_output)
         for failure in failures:
             self._listener.warn_once(f"warning: a start has failed, and the cluster tries again: {failure}")
