@@ -129,10 +129,7 @@ class Hint:
         """It stands for what the list of packages, a fetch and the workers would each say."""
         from idunno.client.deploy.early.cuda import cuda_warning
 
-        warning = ""
-        with _optional():
-            warning = cuda_warning(self._own(), self.container_command())
-        return warning
+        return cuda_warning(self._own(), self.container_command())
 
     def completed(self, message: str) -> str:
         """The message to show, with all that is lacking in each command that it offers. Those
