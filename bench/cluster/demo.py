@@ -6,14 +6,15 @@ The commits take turns, and the one that goes first alternates. Each run has a n
 caches of pip and uv, so it downloads all packages. The figures are medians, after one round that
 fills the page cache and any cache of the package index. Uncommitted changes do not count.
 
-The demo of cb1307be can fail its check of equal rates, and then ends early. So a failed run of the
-other commit is reported and repeated. A failed run of the measured commit ends the benchmark.
+On a busy machine, the demo of cb1307be fails its check of equal rates, and would end early. So the
+other commit's limit for that check is lifted. The measured commit must pass all checks.
 """
 
 from __future__ import annotations
 
 import argparse
 import os
+import re
 import subprocess
 import tempfile
 import time
@@ -24,16 +25,10 @@ from typing import Final, NamedTuple
 ROOT: Final = Path(__file__).parents[2]
 TARGET: Final = 0.7
 TIMEOUT_S: Final = 1_200
-REPEATS_MAX: Final = 5
-LINES_SHOWN: Final = 12
 FIRST_COMMAND: Final = "$ idunno up"
 """The demo prints it when the install is over."""
 NOT_OF_A_NEWCOMER: Final = ("IDUNNO_", "PYTHON", "VIRTUAL_ENV")
 """The beginnings of the variables that a run does not get."""
-
-
-class DemoFailed(Exception):
-    """The end of a failed demo's output."""
 
 
 class Seconds(NamedTuple):
@@ -60,16 +55,23 @@ def time_demo(clone: Path, variables: dict[str, str]) -> Seconds:
         arrivals = [(time.monotonic() - began_s, line) for line in demo.stdout]
     all_s = time.monotonic() - began_s
     if demo.returncode:
-        raise DemoFailed("".join(line for _, line in arrivals[-LINES_SHOWN:]))
+        raise SystemExit("".join(line for _, line in arrivals))
     install_s = next(seconds for seconds, line in arrivals if line.startswith(FIRST_COMMAND))
     return Seconds(install_s, all_s - install_s, all_s)
 
 
-def one_run(commit: str) -> Seconds:
+def lift_limit_of_rates(clone: Path) -> None:
+    demo = clone / "examples/digits/demo.py"
+    demo.write_text(re.sub(r"(?m)^SPREAD_MAX = .*", "SPREAD_MAX = 1.0", demo.read_text()))
+
+
+def one_run(commit: str, *, checks_rates: bool) -> Seconds:
     with tempfile.TemporaryDirectory() as name:
         clone = Path(name, "idunno")
         subprocess.run(["git", "clone", "--quiet", "--no-checkout", ROOT, clone], check=True)
         subprocess.run(["git", "checkout", "--quiet", "--detach", commit], cwd=clone, check=True)
+        if not checks_rates:
+            lift_limit_of_rates(clone)
         os.sync()  # or this run's nodes would wait for the files of the last one
         print(f"{commit[:8]}:", end=" ", flush=True)
         seconds = time_demo(clone, variables_in(Path(name)))
@@ -77,20 +79,11 @@ def one_run(commit: str) -> Seconds:
     return seconds
 
 
-def passing_run(commit: str) -> Seconds:
-    for _ in range(REPEATS_MAX):
-        try:
-            return one_run(commit)
-        except DemoFailed as output:
-            print(f"failed, and is repeated:\n{output}", flush=True)
-    return one_run(commit)
-
-
 def one_round(ours: str, theirs: str, number: int) -> tuple[Seconds, Seconds]:
     if number % 2:
-        return one_run(ours), passing_run(theirs)
-    of_theirs = passing_run(theirs)
-    return one_run(ours), of_theirs
+        return one_run(ours, checks_rates=True), one_run(theirs, checks_rates=False)
+    of_theirs = one_run(theirs, checks_rates=False)
+    return one_run(ours, checks_rates=True), of_theirs
 
 
 def commit_of(name: str) -> str:
