@@ -1,8 +1,8 @@
 """The main job on real input, step by step: run it as `scripts/demo`.
 
 Starts five nodes on this machine in a temporary directory, classifies 1,797 images, runs a cheap
-and an expensive model side by side, stores two versions of a file, searches the logs, and kills the
-scheduler's process while a job runs. Exits 1 if a check fails.
+and an expensive model side by side, meanwhile stores two versions of a file and searches the logs,
+and kills the scheduler's process while a job runs. Exits 1 if a check fails.
 """
 
 from __future__ import annotations
@@ -17,9 +17,10 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
 
 from repeat import write_repeated
 
@@ -31,7 +32,7 @@ IMAGES = 1797
 WATCH_LIMIT_S = 300.0
 POLL_S = 0.2
 MODELS = ("neighbours", "digits")  # the expensive one first: it gains less from its head start
-REPEATS = 30  # of the images, so that the two jobs outlast the measurement
+REPEATS = 15  # of the images: the jobs outlast the measurement, and a longer archive delays their start
 TASK_ROWS = 50
 MEASURED_ROWS = 100 * TASK_ROWS  # so that the few tasks in progress hardly count
 MEASURED_S = 10.0  # what `idunno rates` looks back on
@@ -46,13 +47,6 @@ def command(*words: str) -> None:
     """Run a command as a user would, and show its output."""
     print(f"$ idunno {shlex.join(words)}", flush=True)
     subprocess.run([sys.executable, "-m", "idunno", *words], check=True)
-
-
-def json_of(*words: str) -> Any:
-    done = subprocess.run(
-        [sys.executable, "-m", "idunno", *words, "--json"], check=True, stdout=subprocess.PIPE, text=True
-    )
-    return json.loads(done.stdout)
 
 
 def check(holds: bool, what: str) -> None:
@@ -102,9 +96,9 @@ def rows_done_when(cluster: idunno.Cluster, jobs: list[str], is_enough: Callable
     return done
 
 
-def measure_rates(cluster: idunno.Cluster, jobs: list[str]) -> list[float]:
-    """The rows per second of each job while all of them run, from their counts of finished rows."""
-    before, began_s = rows_done_when(cluster, jobs, all), time.monotonic()
+def measure_rates(cluster: idunno.Cluster, jobs: list[str], before: list[int]) -> list[float]:
+    """The rows per second of each job while all of them run. `before`: their finished rows now."""
+    began_s = time.monotonic()
 
     def is_enough(done: list[int]) -> bool:
         if max(done) > 0.8 * REPEATS * IMAGES:  # a fast machine: soon only one job would be left
@@ -116,21 +110,23 @@ def measure_rates(cluster: idunno.Cluster, jobs: list[str]) -> list[float]:
     return [(last - first) / seconds for first, last in zip(before, after, strict=True)]
 
 
-def compare_two_models(directory: Path, work: Path) -> None:
-    command("deploy", "neighbours", str(HERE / "neighbours.py"))
-    write_repeated(REPEATS, work / "many.zip")
-    command("put", str(work / "many.zip"), "many.zip")
-    command("where", "many.zip")
-    with idunno.connect(directory) as cluster:
-        jobs = [cluster.infer(model, "sdfs:many.zip", batch_size=TASK_ROWS).id for model in MODELS]
-        print(f"   each model has a job of {REPEATS * IMAGES} images; measuring their rates", flush=True)
-        rates = measure_rates(cluster, jobs)
-        command("rates")
+@contextmanager
+def comparing_two_models(cluster: idunno.Cluster, images: Path) -> Iterator[None]:
+    """Measure their rates while the body of the `with` statement runs, and then check them."""
+    command("put", str(images), "many.zip")
+    jobs = [cluster.infer(model, "sdfs:many.zip", batch_size=TASK_ROWS).id for model in MODELS]
+    print(f"   each model has a job of {REPEATS * IMAGES} images; measuring their rates", flush=True)
+    with ThreadPoolExecutor(1) as thread:
+        measuring = thread.submit(measure_rates, cluster, jobs, rows_done_when(cluster, jobs, all))
         command("assignments")
-        for job in jobs:
-            cluster.cancel(job)
+        yield
+        say("Compare the rates of the two models")
+        rates = measuring.result()
+    command("rates")
+    for job in jobs:
+        cluster.cancel(job)
     for model, rate in zip(MODELS, rates, strict=True):
-        print(f"   {model}: {json_of('times', model)['mean'] * 1000:.2f} ms an image, {rate:.0f} images/s")
+        print(f"   {model}: {cluster.times(model).mean * 1000:.2f} ms an image, {rate:.0f} images/s")
     spread = 1 - min(rates) / max(rates)
     check(spread <= SPREAD_MAX, f"the rates differ by {spread:.1%}; the limit is {SPREAD_MAX:.0%}")
 
@@ -147,12 +143,16 @@ def store_two_versions(work: Path) -> None:
         check(fetched.read_text() == text, f"version {version} is the {text.strip()}")
 
 
+def scheduler_of(cluster: idunno.Cluster) -> str:
+    return next(member.name for member in cluster.members() if member.role == "scheduler")
+
+
 def kill_the_scheduler_half_way(directory: Path, work: Path) -> None:
     output = work / "second.jsonl"
     # From Python, which polls a hundred times while a command starts: the job takes a second or
     # two.
     with idunno.connect(directory) as cluster:
-        scheduler = next(member for member in cluster.members() if member.role == "scheduler").name
+        scheduler = scheduler_of(cluster)
         pid = int((directory / scheduler / "node.pid").read_text())
         job = cluster.infer("digits", HERE / "digits.zip", batch_size=2).id
         print(f"   job {job} is submitted, in batches of 2 images")
@@ -165,7 +165,8 @@ def kill_the_scheduler_half_way(directory: Path, work: Path) -> None:
     check(share <= 0.90, "the job was between 10 % and 90 % done when its scheduler died")
     command("results", job, "--output", str(output))
     check_results(output)
-    new = next(member["name"] for member in json_of("members") if member["role"] == "scheduler")
+    with idunno.connect(directory) as cluster:
+        new = scheduler_of(cluster)
     check(new != scheduler, f"{new} is the scheduler now")
 
 
@@ -186,17 +187,22 @@ def main() -> None:
 
 
 def run(directory: Path, work: Path) -> None:
-    say("Deploy a classifier of hand-written digits")
-    command("deploy", "digits", str(HERE / "digits.onnx"))
-    say(f"Classify {IMAGES} real images")
-    command("infer", "digits", str(HERE / "digits.zip"), "--output", str(work / "first.jsonl"))
-    check_results(work / "first.jsonl")
-    say("Run a more expensive model beside it, at the same rate")
-    compare_two_models(directory, work)
-    say("Store two versions of a file")
-    store_two_versions(work)
-    say("Search the logs of all nodes")
-    command("grep", "leader elected")
+    with ThreadPoolExecutor(1) as thread:
+        writing = thread.submit(write_repeated, REPEATS, work / "many.zip")
+        say("Deploy a classifier of hand-written digits")
+        command("deploy", "digits", str(HERE / "digits.onnx"))
+        say(f"Classify {IMAGES} real images")
+        command("infer", "digits", str(HERE / "digits.zip"), "--output", str(work / "first.jsonl"))
+        check_results(work / "first.jsonl")
+        say("Run a more expensive model beside it, at the same rate")
+        command("deploy", "neighbours", str(HERE / "neighbours.py"))
+        writing.result()
+    with idunno.connect(directory) as cluster, comparing_two_models(cluster, work / "many.zip"):
+        say("Meanwhile, see where the jobs' input is, and store two versions of a file")
+        command("where", "many.zip")
+        store_two_versions(work)
+        say("Search the logs of all nodes")
+        command("grep", "leader elected")
     say("Kill the scheduler in the middle of a job")
     kill_the_scheduler_half_way(directory, work)
     command("members")
