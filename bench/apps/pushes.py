@@ -28,7 +28,7 @@ from pathlib import Path
 
 from bench.apps.images import TAG, change, deploy, new_engine, report, start_s
 from bench.support.neural_images import SMALL, TORCH
-from tests.cluster.harness import Cluster
+from tests.cluster.harness import Cluster, until
 from tests.containers.engine import python_image, write_files
 
 APP = """import fastapi, transformers
@@ -72,6 +72,7 @@ def measure(cluster, engine, folder, changes):
     engine.podman("tag", "localhost/idunno-cache:app.app", TAG)
     ratios = []
     for _ in range(changes):
+        until(lambda: len(list(cluster.directory.glob("*/image-records/*"))) == 1, "the removal of the former image")
         by_hand = {"start": start_s(engine, cluster.port + cluster.nodes)}
         change(project)
         checkout = shutil.copytree(project, folder / "checkout", copy_function=shutil.copy)

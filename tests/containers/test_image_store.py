@@ -49,7 +49,6 @@ async def test_a_forged_layer_is_refused_although_podman_has_its_digest(worker: 
     async with worker.held(version_of(BASE)):
         with pytest.raises(Unresolvable):
             await worker.load(version_of(BASE, OLD) | {layer_path(sha(BASE)): NEW})
-        await worker.images.sweep()
         assert unpacked(tmp_path) == ["base"]
 
 

@@ -117,7 +117,8 @@ class Images:
                 if image.id in self._store.loaded:  # only its blocks differ
                     await missing.verify_rest()
                 else:
-                    on_step("unpacking the image")
+                    missing.report()
+                    await missing.verify(self.digests())  # Podman would take them from another user's image
                     await self._store.add(image, missing)
         except OSError as error:
             raise DiskFailed(f"the worker cannot store the image ({reason(error)}): see `idunno doctor`") from error

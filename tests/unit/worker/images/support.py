@@ -62,7 +62,8 @@ class Worker:
         content = self._contents[blocks[0].block]
         if what.startswith("layer"):
             self.fetched.append(content)
-        await sink(0, content)
+        for offset, piece in ((0, content[:1]), (1, content[1:])):  # a hand-made file may have any blocks
+            await sink(offset, piece)
 
     async def read(self, timeout_s: float) -> ClusterStateMachine:
         return self.world.machine
