@@ -27,7 +27,7 @@ TARGET: Final = 0.7
 TIMEOUT_S: Final = 1_200
 FIRST_COMMAND: Final = "$ idunno up"
 """The demo prints it when the install is over."""
-NOT_OF_A_NEWCOMER: Final = ("IDUNNO_", "PYTHON", "VIRTUAL_ENV")
+NOT_OF_A_NEWCOMER: Final = ("IDUNNO_", "PIP_CACHE_DIR", "PYTHON", "VIRTUAL_ENV")
 """The beginnings of the variables that a run does not get."""
 
 
@@ -41,7 +41,7 @@ class Seconds(NamedTuple):
 
 def variables_in(folder: Path) -> dict[str, str]:
     inherited = {name: value for name, value in os.environ.items() if not name.startswith(NOT_OF_A_NEWCOMER)}
-    own = {"XDG_CACHE_HOME": folder / "cache", "PIP_CACHE_DIR": folder / "pip", "IDUNNO_HOME": folder / "home"}
+    own = {"XDG_CACHE_HOME": folder / "cache", "IDUNNO_HOME": folder / "home"}
     return inherited | {name: str(path) for name, path in own.items()}
 
 
