@@ -387,7 +387,8 @@ class _Terminal:
         self._must_confirm = False
 
     def show_progress(self, info: ModelInfo) -> None:
-        self._wait_reason.update((info, len(self._notices)), "" if info.gpus and info.loading else info.reason)
+        # While workers set the version up, their steps show the progress, and name a stall.
+        self._wait_reason.update((info, len(self._notices)), "" if info.loading else info.reason)
         for worker in info.workers:
             if self._states.get(worker.node) != worker.state:
                 self._states[worker.node] = worker.state
@@ -549,9 +550,8 @@ def _with_settings(request: DeployRequest) -> tuple[DeployRequest, bool, Earlier
 async def _read_settings(
     request: DeployRequest, where: str | None, timeout_s: float
 ) -> tuple[DeployRequest, bool, Earlier | None, str]:
-    from idunno.client.containers.serving_python import with_serving_python
     from idunno.client.deploy.checking import port_refusals
-    from idunno.client.deploy.container_choice import remembers_container, with_device
+    from idunno.client.deploy.container_choice import remembers_container, with_device, with_serving_python
     from idunno.client.deploy.dropping import keep_options
     from idunno.client.deploy.hint import offered_gpus
     from idunno.client.fetching.planning import earlier_files

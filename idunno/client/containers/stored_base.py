@@ -12,11 +12,11 @@ from idunno.base.tasks import in_thread
 from idunno.client.connection.base import Base
 from idunno.client.containers.assembling import StoredBase
 from idunno.client.containers.base_record import BaseRecord, base_key, obstacle_to
-from idunno.client.fetching.stored import has_fetched
 from idunno.client.files.files import read_file
 from idunno.client.serving.stored import stored_run_files
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX
 from idunno.models.fetched.layers import digests_of
+from idunno.models.fetched.record import INDEX_PATH
 from idunno.models.images.image import Layer
 from idunno.models.images.paths import BASE_RECORD_PATH, config_path, layer_path
 from idunno.planner.builds.context import BuildContext
@@ -49,7 +49,7 @@ async def stored_base(
         key = await in_thread(base_key, parts, context, architecture)
         if changed := key.difference_from(record.key):
             raise BuildNeeded(f"of a change in {changed} since version {version}")
-        keeps_fetched = has_fetched(serving) and options.fetch is not False
+        keeps_fetched = INDEX_PATH in files and options.fetch is not False
         return await _read_base(client, serving, files, record, keeps_fetched=keeps_fetched)
     except (IdunnoError, msgspec.MsgspecError) as error:
         raise BuildNeeded(f"the image of version {version} cannot be read ({error})") from None

@@ -10,7 +10,7 @@ from idunno.base.tasks import in_thread
 from idunno.client.connection.base import Base
 from idunno.client.containers.engine import find_engine
 from idunno.client.containers.images import archive_fingerprint
-from idunno.client.containers.serving_python import with_serving_python
+from idunno.client.deploy.container_choice import with_serving_python
 from idunno.client.deploy.containers import container_plan, stated_needs, version_fingerprint
 from idunno.client.deploy.request import DeployRequest
 from idunno.client.serving.stored import stored_bytes, stored_run_files

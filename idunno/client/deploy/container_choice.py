@@ -10,6 +10,7 @@ from dataclasses import replace
 from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
 from idunno.client.connection.base import Base
 from idunno.client.deploy.request import DeployRequest
+from idunno.client.serving.image_python import serving_python
 from idunno.client.serving.stored import serving_version
 from idunno.client.sources.provenance import Resolved
 from idunno.models.hosted.needs import ANY_NODE
@@ -38,6 +39,12 @@ async def with_device(client: Base, request: DeployRequest) -> DeployRequest:
     if serving is not None and not serving.has_failed_to_start and serving.history.coming != serving.settings.version:
         inherited = serving.needs
     return replace(request, project=replace(request.project, needs=request.needs, inherited=inherited))
+
+
+async def with_serving_python(client: Base, request: DeployRequest) -> DeployRequest:
+    """Tells the planner the Python that a build should keep."""
+    python = await serving_python(client, request.model, ends_flags=request.project.reset)
+    return replace(request, project=replace(request.project, serving_python=python))
 
 
 async def choose_container(client: Base, request: DeployRequest) -> bool:

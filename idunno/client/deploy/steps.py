@@ -5,10 +5,9 @@ from __future__ import annotations
 from contextlib import AsyncExitStack
 
 from idunno.client.connection.base import DEPLOY_S, Base
-from idunno.client.containers.serving_python import with_serving_python
 from idunno.client.deploy.announcing import Forewarning, announce_plan
 from idunno.client.deploy.checking import check_arguments, check_ports, check_request
-from idunno.client.deploy.container_choice import with_device
+from idunno.client.deploy.container_choice import with_device, with_serving_python
 from idunno.client.deploy.dropping import keep_options
 from idunno.client.deploy.fetched import add_fetched
 from idunno.client.deploy.finding import find_source, with_locality

@@ -39,7 +39,7 @@ class Attempt:
 
 
 def with_first_script(attempt: Attempt) -> Attempt:
-    """With a `--command` that first runs the script that a finding asks for. It is planned anew,
+    """With a `--command` that first runs the script that a finding asks for. It is planned again,
     since that script has needs of its own. Raises InvalidArgument, OSError."""
     script = next(filter(None, (one.remedy.first_script for one in attempt.findings)), "")
     if not script or attempt.build is None or attempt.build.written is None:

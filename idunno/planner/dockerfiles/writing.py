@@ -14,6 +14,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.ids import without_login
 from idunno.base.text import one_line, some_of
 from idunno.models.findings import Finding, Kind
+from idunno.models.hosted.downloads import without_address_look_up
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.known.credentials import is_credential, redacted
 from idunno.planner.dockerfiles import libraries, syntax
@@ -207,6 +208,8 @@ def _variables(project: Project, serving: Serving, listing: Listing) -> dict[str
     variables: dict[str, str] = {}
     for library in sorted(listing.names):
         variables |= libraries.VARIABLES.get(library, {})
+    if "streamlit" in listing.names and not _sets_streamlits_address(project):
+        variables |= without_address_look_up(())
     # As if the package in src/ were installed.
     packages = [one for one in serving.places if any(joined(one, base) in project.context for base in PROJECT_FILES)]
     sources = [joined(one, "src") for one in packages if joined(one, "src/__init__.py") not in project.context]
@@ -226,6 +229,12 @@ def _variables(project: Project, serving: Serving, listing: Listing) -> dict[str
             else:
                 project.findings.append(unset_secret(declared.source, name))
     return variables
+
+
+def _sets_streamlits_address(project: Project) -> bool:
+    """A variable would override its settings file."""
+    files = [name for name in project.context if name.endswith(".streamlit/config.toml")]
+    return any(re.search(r"(?m)^[^#\n]*serverAddress", project.folder.text(name)) for name in files)
 
 
 def _build_steps(project: Project, serving: Serving) -> Iterator[str]:

@@ -20,7 +20,6 @@ from typing import Final
 
 from idunno.ipc import refusals as refusals_file
 from idunno.ipc.thread_variables import container_defaults, owners_variable
-from idunno.models.hosted.downloads import without_address_look_up
 from idunno.models.hosted.link_advice import Caller
 from idunno.sandbox.caches.opened import OpenCaches
 from idunno.sandbox.caches.plan import CachePlan
@@ -137,7 +136,7 @@ class Supervisor:
         command = self._with_init(start) if start.has_init else start.command
         has_ports, linked = bool(self._plan.ports), [host for host, _, _ in self._plan.links]
         variables = container_defaults(self._variable_names(start), start.threads, os.cpu_count() or 1)
-        variables |= without_address_look_up(self._variable_names(start)) | start.variables
+        variables |= start.variables
         options = creation.run_options(enclosure, variables, command, has_ports=has_ports, linked=linked)
         options.append(f"--shm-size={self._plan.memory_bytes}")
         if start.shm_bytes > self._plan.memory_bytes:

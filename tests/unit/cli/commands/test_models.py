@@ -47,6 +47,14 @@ def test_a_deployment_that_stands_still_says_what_for(idunno: Terminal, tmp_path
     assert [line for line in told if "waiting" in line] == ["no progress: waiting for n2 to set it up"]
 
 
+@pytest.mark.slow
+def test_a_worker_that_sets_the_version_up_is_no_stall(idunno: Terminal, tmp_path: Path) -> None:
+    (tmp_path / "m.onnx").write_bytes(b"model")
+    loads = model("digits", "undeployed", reason="waiting for n2 to set it up", loading=True)
+    idunno.fake.world.model_story = [loads, loads, loads, model("digits")]
+    assert loads.reason not in idunno.ok("deploy", "digits", str(tmp_path / "m.onnx")).err
+
+
 def test_a_deployment_that_failed_says_its_reason_once(idunno: Terminal, tmp_path: Path) -> None:
     (tmp_path / "m.onnx").write_bytes(b"garbage")
     failed = [ModelWorker(node, "failed", "no protobuf") for node in ("n1", "n2")]

@@ -11,12 +11,12 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from idunno.base.errors import InvalidArgument, NotFound
-from idunno.client.containers import serving_python
 from idunno.client.containers.base_record import base_key, obstacle_to, record_of
 from idunno.client.containers.rebuilding import without_build
-from idunno.client.deploy.container_choice import is_container
+from idunno.client.deploy.container_choice import is_container, with_serving_python
 from idunno.client.deploy.containers import container_plan
 from idunno.client.deploy.request import DeployRequest
+from idunno.client.serving import image_python
 from idunno.models.hosted.containers import Container
 from idunno.models.images.image import Layer, SavedImage
 from idunno.models.images.paths import BASE_RECORD_PATH, config_path
@@ -176,11 +176,11 @@ def test_a_build_gets_the_allowed_python_that_is_nearest_to_the_serving_one(tmp_
 )
 async def test_the_serving_python_is_recorded_or_read_from_the_image(monkeypatch, container, config, reset, python):
     run_files = Mock(launch=Mock(container=container))
-    monkeypatch.setattr(serving_python, "serving_version", AsyncMock(return_value=serving_with(config_path("id"))))
-    monkeypatch.setattr(serving_python, "stored_run_files", AsyncMock(return_value=run_files))
-    monkeypatch.setattr(serving_python, "read_file", AsyncMock(return_value=config))
+    monkeypatch.setattr(image_python, "serving_version", AsyncMock(return_value=serving_with(config_path("id"))))
+    monkeypatch.setattr(image_python, "stored_run_files", AsyncMock(return_value=run_files))
+    monkeypatch.setattr(image_python, "read_file", AsyncMock(return_value=config))
     request = DeployRequest("app", ".", project=ProjectOptions(reset=reset))
-    assert (await serving_python.with_serving_python(Mock(), request)).project.serving_python == python
+    assert (await with_serving_python(Mock(), request)).project.serving_python == python
 
 
 def test_rebuild_is_refused_where_nothing_is_built(tmp_path):
@@ -197,3 +197,9 @@ def test_rebuild_pulls_only_the_images_of_registries(tmp_path):
     )
     build = plan_of(tmp_path, {"Dockerfile": text + "COPY --from=example.org/uv /uv /\n"}).build
     assert sorted(build.bases()) == ["example.org/uv", "python:3.12"]
+
+
+@pytest.mark.parametrize("settings", ["", "[browser]\nserverAddress = 'page.example'"])
+def test_streamlit_gets_an_address_unless_its_settings_have_one(tmp_path, settings):
+    files = {"main.py": "import streamlit", ".streamlit/config.toml": settings}
+    assert ("STREAMLIT_BROWSER_SERVER_ADDRESS=localhost" in plan_of(tmp_path, files).build.text) == (not settings)

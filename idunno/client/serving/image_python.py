@@ -1,14 +1,12 @@
-"""Tells the planner the serving version's Python, so that another client does not change it."""
+"""Reads the Python of the serving version's image, so that another client does not change it."""
 
 from __future__ import annotations
 
 import re
-from dataclasses import replace
 from typing import Final
 
 from idunno.base.errors import IdunnoError
 from idunno.client.connection.base import Base, log
-from idunno.client.deploy.request import DeployRequest
 from idunno.client.files.files import read_file
 from idunno.client.serving.stored import serving_version, stored_run_files
 from idunno.models.images.paths import config_path
@@ -19,21 +17,20 @@ _IN_CONFIG: Final = re.compile(rb'(?:"PYTHON_VERSION=|FROM [\w./]*python:)(3\.[0
 _VERSION: Final = re.compile(r"3\.[0-9]{1,2}\b")
 
 
-async def with_serving_python(client: Base, request: DeployRequest) -> DeployRequest:
-    """A version that has failed to start passes nothing on, since its Python may be the cause."""
-    serving = await serving_version(client, request.model)
+async def serving_python(client: Base, model: str, *, ends_flags: bool) -> str:
+    """Such as "3.12", or "". A version that has failed to start passes none on, since its Python
+    may be the cause. `ends_flags`: nor does one that has it from `--python`."""
+    serving = await serving_version(client, model)
     if serving is None or not serving.needs.container or serving.has_failed_to_start:
-        return request
+        return ""
     try:
-        python = await _python_of(client, serving, ends_flags=request.project.reset)
+        return await _python_of(client, serving, ends_flags=ends_flags)
     except IdunnoError as error:  # this deploy replaces files that are lost
         log.warning(f"the Python of version {serving.settings.version} cannot be read ({error}), so it may change")
-        return request
-    return replace(request, project=replace(request.project, serving_python=python))
+        return ""
 
 
 async def _python_of(client: Base, serving: StoredModel, *, ends_flags: bool) -> str:
-    """Such as "3.12"; "" if its image shows none."""
     container = (await stored_run_files(client, serving)).launch.container
     if container is None or (ends_flags and "--python" in dict(container.flags)):
         return ""
