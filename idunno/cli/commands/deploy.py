@@ -63,7 +63,7 @@ _ERRORS_OF_THE_MODEL: Final = (
     "TypeError",
 )
 """An unknown category raises none of these. A pickle of another release often does."""
-_REFUSED_DOWNLOAD: Final = "its start was refused a download, so it may not work: `--fetch` stores what it downloads"
+_REFUSED_DOWNLOAD: Final = "its start was refused a download, so it may not work: see the warning above"
 SETTINGS_S: Final = 2.0
 """How long a dry run waits for the settings of the name."""
 

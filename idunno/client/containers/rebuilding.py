@@ -48,9 +48,12 @@ async def without_build(
 async def with_base_record(made: MadeImage, plan: ContainerPlan, inform: Callable[[str], None]) -> MadeImage:
     """An engine's image, with what the next deploy needs to keep its base. Raises OSError."""
     build = plan.build
-    if build is None or build.written is None or await in_thread(obstacle_to, build.written.parts, build.context):
+    if build is None or build.written is None:
         return made
-    record = await in_thread(record_of, made.image, build.written.parts, build.context)
+    parts, context = build.written.parts, build.context
+    if await in_thread(obstacle_to, parts, context):
+        return made
+    record = await in_thread(record_of, made.image, parts, context)
     if record is None:
         return made
     if _days(record) > 0:

@@ -10,6 +10,7 @@ from typing import Final
 
 import msgspec
 
+from idunno.base.errors import IdunnoError
 from idunno.base.text import some_of
 from idunno.client.connection.base import Base
 from idunno.client.deploy.container_choice import choose_container
@@ -18,6 +19,7 @@ from idunno.client.deploy.hint import OFFER, Hint
 from idunno.client.deploy.planning import VersionPlan
 from idunno.client.deploy.request import DeployRequest, Listener
 from idunno.client.serving.stored import serving_version
+from idunno.features.machines import client as machines
 from idunno.features.secrets.client.deploying import late_variables_note
 from idunno.models.findings import Finding, Gain, Kind
 from idunno.models.hosted.config import NO_CONFIG, ModelConfig, entries
@@ -70,16 +72,35 @@ class Forewarning:
         await hint.offer_gpus(self._client, self._request)
         cuda_warning = await asyncio.to_thread(hint.cuda_warning)
         command = await asyncio.to_thread(hint.early_text)
+        obstacle = await self._obstacle_to_container() if command else ""
         with ExitStack() as prompt:
-            if command and (offering := OFFER.get()) is not None:
+            if command and not obstacle and (offering := OFFER.get()) is not None:
                 prompt.enter_context(listener.pausing())
                 prompt.enter_context(offering(hint))
             for text in self._findings(cuda_warning):
                 listener.warn_once(text)
             if command:
                 listener.warn(f"{command}\n")
+            if obstacle:
+                listener.warn(f"warning: that command cannot run yet, so your own continues: {obstacle}")
         if cuda_warning:
             listener.said_early.update(_CUDA_NOTES)
+
+    async def _obstacle_to_container(self) -> str:
+        """Why a recommended container is known to fail, or ""."""
+        from idunno.client.containers.engine import find_engine  # it would slow other deploys
+
+        if (command := await asyncio.to_thread(self._hint.container_command)) is None:
+            return ""
+        request = self._request
+        try:
+            await find_engine()
+            await machines.container_architecture(
+                self._client, request.model, command.options.needs, request.counts, is_trial=request.rollout.is_trial
+            )
+        except IdunnoError as error:
+            return str(error)
+        return ""
 
     def _findings(self, cuda_warning: str) -> Iterator[str]:
         """As the later steps would word them, so that those leave them out."""
@@ -89,7 +110,7 @@ class Forewarning:
         yield from (note for note in found.notes if not (cuda_warning and note in _CUDA_NOTES))
         yield from filter(None, [cuda_warning])
         findings = unsupplied(found.findings, attempt.options.config, self._request.model)
-        if attempt.options.fetches:  # that start may download them
+        if attempt.options.fetches or any(one.remedy.fetch for one in attempt.guesses):  # that start may download them
             findings = [one for one in findings if one.kind != Kind.MISSING_FILE]
         warnings = [*self._hint.guesses(), *self._request.reported(replace(found, findings=findings)).warnings]
         yield from (f"warning: {text}" for text in warnings)

@@ -73,7 +73,7 @@ def is_container(request: DeployRequest, *, is_remembered: bool) -> bool:
         if flags := request.project.container_flags():
             raise InvalidArgument(f"{flag_name(flags[0][0])} is for a container: add `--container`, or omit it")
         if request.project.rebuild:
-            raise InvalidArgument("--rebuild is for a container: add `--container`, or omit it")
+            raise InvalidArgument("`--rebuild` is for a container: add `--container`, or omit it")
         return False
     if not _is_local(path):
         how = "omit `--container`" if wanted else f"add `--no-container`, since {request.model} remembers `--container`"

@@ -164,6 +164,7 @@ def explain_failure(
     pythons = [text for text in found.other_pythons if text not in str(error)]
     warnings = [str(one) for one in found.findings if one.offers or f"warning: {one}" not in said]
     lines = [f"warning: {text}" for text in (*pythons, *warnings)]
+    lines += [str(one) for one in found.noted if one.kind == Kind.UNLISTED_IMPORTS]  # it has the list to save
     if replaced := _replaced_entry_point(found, project.command):
         lines.append(replaced)
     offers = _next_deploys(found, project, findings_of(error))

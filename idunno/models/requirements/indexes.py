@@ -27,7 +27,7 @@ CUDA_NOTICE: Final = (
 )
 TORCH_NOTE: Final = (
     "warning: PyPI's PyTorch brings several GB of CUDA libraries, which a CPU does not use. "
-    f"To avoid them, {_CPU_INDEX}"
+    f"Unless the workers' pip already finds a CPU build, {_CPU_INDEX}"
 )
 
 

@@ -54,7 +54,7 @@ def plan_container(path: str | Path, options: ProjectOptions, why_private: WhyPr
         refuse_build_inputs(options, "an image that is already built")
         _check_keeps_start(plan)
         if options.rebuild:
-            raise InvalidArgument("--rebuild does not apply to an image that is already built: omit it")
+            raise InvalidArgument("`--rebuild` does not apply to an image that is already built: omit it")
     for file in plan.files:
         if file.path is not None and (why := why_private(file.name, file.path)):
             raise InvalidArgument(

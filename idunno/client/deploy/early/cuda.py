@@ -17,7 +17,7 @@ from idunno.planner.builds.build import Build
 from idunno.planner.dockerfiles import torch_index
 from idunno.planner.needs.packages import WITH_TORCH
 from idunno.planner.projects.commands import file_of
-from idunno.planner.starts.programs import installed_lists
+from idunno.planner.starts.programs import installed_lists, is_installer
 
 _LIBRARIES: Final = "PyTorch brings several GB of CUDA libraries, which a CPU does not use"
 IN_SANDBOX: Final = Finding.outside_container(Gain.CPU_TORCH, f"in the sandbox, {_LIBRARIES}")
@@ -30,9 +30,12 @@ def cuda_warning(own: Attempt, recommended: WholeCommand | None) -> str:
     if build is not None and (file := _list_with_cuda(build)):
         how = f"add the line `--extra-index-url {torch_index.USUAL_INDEX}`, and remove any nvidia-* pins"
         return f"warning: {file}: {_LIBRARIES}. To avoid them, {how}"
+    if build is not None and _names_cuda_build(build):
+        how = f"add `--extra-index-url {torch_index.USUAL_INDEX}` to its `pip install`"
+        return f"warning: {build.project.dockerfile}: {_LIBRARIES}. To avoid them, {how}"
     if own.found is None or not sandbox_installs_cuda(own):
         return ""
-    if recommended is not None:
+    if recommended is not None and takes_cpu_build(recommended):
         return f"warning: {IN_SANDBOX}"
     return CUDA_NOTICE if CUDA_NOTICE in own.found.notes else TORCH_NOTE
 
@@ -61,13 +64,25 @@ def takes_cpu_build(command: WholeCommand) -> bool:
 def _list_with_cuda(build: Build) -> str:
     """The list by which a project's own Dockerfile installs it for CPUs; "" if there is none."""
     folder, recipe = build.project.folder, build.recipe
-    if build.written is not None or folder.gpus or is_cpu_build(build.text) or not pythons.of_image(recipe.base):
+    if not _may_install_cuda(build):
         return ""
     files = [file_of(folder, recipe, path) for step in recipe.build_steps for path in installed_lists(step)]
     texts = {file: folder.text(file) for file in files if file}
     if any(map(is_cpu_build, texts.values())):
         return ""
     return next((file for file, text in texts.items() if _has_usual_torch(lines_of(text.encode()))), "")
+
+
+def _names_cuda_build(build: Build) -> bool:
+    """Whether a project's own Dockerfile names PyTorch itself, without a list."""
+    words = [word for step in build.recipe.build_steps if is_installer(step) for word in step]
+    return _may_install_cuda(build) and _has_usual_torch(words)
+
+
+def _may_install_cuda(build: Build) -> bool:
+    """Another base than Python's may have PyTorch already."""
+    is_own_for_cpus = build.written is None and not build.project.folder.gpus
+    return is_own_for_cpus and not is_cpu_build(build.text) and bool(pythons.of_image(build.recipe.base))
 
 
 def _has_usual_torch(lines: Iterable[str]) -> bool:

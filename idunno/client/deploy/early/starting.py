@@ -33,7 +33,7 @@ class StartWatch:
 
     def has_shown(self, output: str) -> bool:
         """Whether the first crash ended as this one does. Earlier lines may differ in a time."""
-        return output.rpartition("\n")[2] in self._shown_output.split("\n")
+        return output.rstrip().rpartition("\n")[2] in filter(None, map(str.rstrip, self._shown_output.split("\n")))
 
     def on_progress(self, info: ModelInfo) -> None:
         if info.version == self._version:

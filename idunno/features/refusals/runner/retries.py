@@ -59,6 +59,8 @@ class FutileRetries:
         return request_once
 
     def _refuses_pool(self, pool: Any) -> bool:
+        if self._ports and hasattr(pool, "_socks_options"):  # its port is the target's, not the proxy's
+            return False
         server = getattr(pool, "proxy", None) or pool
         return server is not None and (server.port or SERVICES.get(server.scheme)) not in self._ports
 

@@ -3,14 +3,15 @@
 import shlex
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
-from idunno.base.errors import ModelFailed
+from idunno.base.errors import Conflict, ModelFailed
 from idunno.client.deploy import announcing
+from idunno.client.deploy.early.starting import StartWatch
 from idunno.client.deploy.finding import find_local_files
-from idunno.client.deploy.hint import Hint
+from idunno.client.deploy.hint import OFFER, Hint
 from idunno.client.deploy.request import DeployRequest, Listener
 from idunno.client.deploy.waiting import explain_failure
 from idunno.models.findings import Finding, Gain, Kind, Remedy, with_findings
@@ -35,6 +36,8 @@ def image(step="", python="3.11"):
 def begin(tmp_path, monkeypatch):
     """Runs a deploy's steps up to its upload or build."""
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("idunno.client.containers.engine.find_engine", AsyncMock())
+    monkeypatch.setattr(announcing.machines, "container_architecture", AsyncMock())
     monkeypatch.setenv(torch_index.VARIABLE, torch_index.USUAL_INDEX)
 
     async def begin(files, serving=None, **options):
@@ -153,3 +156,38 @@ async def test_the_cpu_build_gets_none(begin, files, options):
 async def test_no_container_is_recommended_for_a_cpu_build_that_it_would_not_take(begin, monkeypatch):
     monkeypatch.setenv(torch_index.VARIABLE, torch_index.OFF)
     assert commands(*(await begin(TORCH)).told) == []
+
+
+@pytest.mark.parametrize("refusal", [None, Conflict("no worker has Podman")])
+async def test_a_container_is_offered_only_if_it_can_run(begin, refusal):
+    announcing.machines.container_architecture.side_effect = refusal
+    OFFER.set(offer := MagicMock())
+    deploy = await begin(TORCH)
+    assert commands(*deploy.told) == ["--container"]
+    assert (offer.called, "no worker has Podman" in deploy.told[-1]) == (not refusal, bool(refusal))
+
+
+async def test_pytorch_that_a_dockerfile_names_itself_gets_the_remedy(begin):
+    deploy = await begin(image("RUN pip install torch"), container=True)
+    assert sum(torch_index.USUAL_INDEX in line for line in deploy.told) == 1
+
+
+async def test_a_file_that_the_app_downloads_is_not_asked_for(begin):
+    deploy = await begin({"app.py": DOWNLOADS["app.py"] + "open('w.pt')\n"})
+    missing = [f"warning: {one}" for one in deploy.found.findings if one.kind == Kind.MISSING_FILE]
+    assert missing
+    assert not set(missing) & set(deploy.told)
+
+
+async def test_a_failure_repeats_the_list_to_save(begin):
+    deploy = await begin({})
+    Path("requirements.txt").unlink()
+    Path("app.py").write_text(f"{FLASK}import pywt\n")
+    found = find_local_files(".", DeployRequest("demo", ".", project=deploy.project))
+    explain_failure(error := ModelFailed("it failed"), found, deploy.project)
+    assert ">> " in str(error)
+
+
+def test_a_log_that_ends_with_a_blank_line_is_not_taken_as_shown():
+    watch = StartWatch(Mock(), Mock(), Listener(), runs_code=True, shows_log=True)
+    assert not watch.has_shown("RuntimeError: bad\n")
