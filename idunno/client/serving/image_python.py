@@ -10,6 +10,7 @@ from idunno.client.connection.base import Base, log
 from idunno.client.files.files import read_file
 from idunno.client.serving.stored import serving_version, stored_run_files
 from idunno.models.images.paths import config_path
+from idunno.planner.runs.options import recorded_options
 from idunno.scheduler.api.applications import StoredModel
 
 _IN_CONFIG: Final = re.compile(rb'(?:"PYTHON_VERSION=|FROM [\w./]*python:)(3\.[0-9]{1,2})\b')
@@ -32,7 +33,7 @@ async def serving_python(client: Base, model: str, *, ends_flags: bool) -> str:
 
 async def _python_of(client: Base, serving: StoredModel, *, ends_flags: bool) -> str:
     container = (await stored_run_files(client, serving)).launch.container
-    if container is None or (ends_flags and "--python" in dict(container.flags)):
+    if container is None or (ends_flags and recorded_options(container).python):
         return ""
     if recorded := _VERSION.match(container.python):
         return recorded[0]
