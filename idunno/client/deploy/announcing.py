@@ -104,11 +104,14 @@ class Forewarning:
 
     def _findings(self, cuda_warning: str) -> Iterator[str]:
         """As the later steps would word them, so that those leave them out."""
+        from idunno.client.deploy.early.old_pins import old_pins  # it would slow other deploys
+
         if (attempt := self._hint.attempt) is None or (found := attempt.found) is None:
             return
         yield from attempt.build.notes() if attempt.build else ()
         yield from (note for note in found.notes if not (cuda_warning and note in _CUDA_NOTES))
         yield from filter(None, [cuda_warning])
+        yield from (f"warning: {one}" for one in old_pins(attempt))
         findings = unsupplied(found.findings, attempt.options.config, self._request.model)
         if attempt.options.fetches or any(one.remedy.fetch for one in attempt.guesses):  # that start may download them
             findings = [one for one in findings if one.kind != Kind.MISSING_FILE]

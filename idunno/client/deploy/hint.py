@@ -88,7 +88,7 @@ class Hint:
         self._options = replace(self._options, config=config)
 
     def set_first(self) -> None:
-        """No worker has the project's packages yet, so their size counts for a container."""
+        """No worker has the project's packages yet, so their size and age count for a container."""
         self._is_first = True
 
     def set_ports_need_container(self) -> None:
@@ -263,8 +263,11 @@ class Hint:
     def _whole_commands(self, own: Attempt) -> list[WholeCommand]:
         """CUDA libraries count for a container only if its build avoids them."""
         from idunno.client.deploy.early.cuda import IN_SANDBOX, sandbox_installs_cuda, takes_cpu_build
+        from idunno.client.deploy.early.old_pins import old_pins
         from idunno.planner.advice.whole_command import whole_commands
 
+        if self._is_first:
+            own = replace(own, findings=[*own.findings, *old_pins(own)])
         if self._is_first and sandbox_installs_cuda(own):
             commands = whole_commands(replace(own, findings=[*own.findings, IN_SANDBOX]))
             if all(takes_cpu_build(one) for one in commands):

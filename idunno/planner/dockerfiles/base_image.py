@@ -40,7 +40,7 @@ def choose_python(project: Project, serving: Serving, listing: Listing) -> str:
     declared |= declared_pythons(project.folder, joined(serving.places[0], "_"))
     declared |= listing.pythons
     implied = {name: ">=3.12" for name in serving.modules if has_newer_syntax(project.folder, name)}
-    implied |= dict(_limits_of_pins(listing.requirements))
+    implied |= dict(limits_of_pins(listing.requirements))
 
     own, kept = f"3.{sys.version_info.minor}", project.options.serving_python
     nearest = numbers_of(kept or own)[1]
@@ -64,7 +64,7 @@ def has_newer_syntax(folder: Folder, module: str) -> bool:
     return sys.version_info[1] < 12 and not folder.tree(module).body and bool(folder.any_tree(module).body)
 
 
-def _limits_of_pins(lines: Sequence[str]) -> Iterator[tuple[str, str]]:
+def limits_of_pins(lines: Sequence[str]) -> Iterator[tuple[str, str]]:
     """An old release has no wheel for a new Python, and seldom compiles for it."""
     for line in lines:
         if newest := _newest_allowed(line):
@@ -94,7 +94,7 @@ def has_only_wheels(listing: Listing, python: str) -> bool:
     if any(name_of(line) not in libraries.FIRST_WHEELS or re.search("[<~*;]", line) for line in compiled):
         return False
     minor = numbers_of(python)[1]
-    return minor >= 9 and all(pythons.allows(limit, f"3.{minor}") for _, limit in _limits_of_pins(compiled))
+    return minor >= 9 and all(pythons.allows(limit, f"3.{minor}") for _, limit in limits_of_pins(compiled))
 
 
 def system_packages(project: Project, serving: Serving, listing: Listing) -> list[str]:

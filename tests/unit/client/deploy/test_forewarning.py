@@ -191,3 +191,17 @@ async def test_a_failure_repeats_the_list_to_save(begin):
 def test_a_log_that_ends_with_a_blank_line_is_not_taken_as_shown():
     watch = StartWatch(Mock(), Mock(), Listener(), runs_code=True, shows_log=True)
     assert not watch.has_shown("RuntimeError: bad\n")
+
+
+@pytest.mark.parametrize(
+    ("files", "options", "early"),
+    [
+        ({}, {}, ["--env-file .env --container"]),
+        ({}, {"relax": True}, ["--env-file .env --relax"]),
+        ({"wheels/numpy-1.18.3-py3-none-any.whl": ""}, {}, ["--env-file .env"]),
+        ({"requirements.txt": "flask\nnumpy>=1.18.3"}, {}, ["--env-file .env"]),
+    ],
+)
+async def test_no_sandbox_is_offered_for_a_pin_that_is_known_to_lack_a_wheel(begin, files, options, early):
+    deploy = await begin({"requirements.txt": "flask\nnumpy==1.18.3", ".env": "KEY=1"} | files, **options)
+    assert commands(*deploy.told) == early
