@@ -26,6 +26,7 @@ from idunno.models.images.image import KnownLayers, SavedImage
 from idunno.models.kinds import size_text
 from idunno.planner.builds.build import Build
 from idunno.planner.builds.plans import ContainerPlan
+from idunno.planner.runs.options import ProjectOptions
 
 
 class MadeImage(NamedTuple):
@@ -70,7 +71,7 @@ class ImageMaker:
         built = await kept.enter_async_context(engine.building(project, self.scratch.name))
         if plan.options.rebuild:
             await self._renew_bases(engine, plan.build)
-        return await self._built(engine, plan.build, built, ["--no-cache"] if plan.options.rebuild else [])
+        return await self._built(engine, plan.build, built, plan.options)
 
     async def _renew_bases(self, engine: Engine, build: Build) -> None:
         """The engine's own `--pull` would fail for a base that no registry has."""
@@ -82,7 +83,7 @@ class ImageMaker:
                 text = f"{base} could not be pulled, so the build uses the local one, which may lack security fixes"
                 self.progress.inform(build.masked(f"warning: {text}"))
 
-    async def _built(self, engine: Engine, build: Build, built: BuiltImages, flags: list[str]) -> MadeImage:
+    async def _built(self, engine: Engine, build: Build, built: BuiltImages, options: ProjectOptions) -> MadeImage:
         what = f"building the image with {engine.name}"
         if engine.platform != self._platform:
             what += f", for the workers' {self._platform}, which it emulates slowly"
@@ -91,13 +92,15 @@ class ImageMaker:
             tempfile.TemporaryDirectory(dir=self.scratch) as inputs,
         ):
             fingerprint = await in_thread(build.digest)
-            arguments = [*flags, *await in_thread(build.prepare, Path(inputs))]
+            arguments = await in_thread(build.prepare, Path(inputs))
+            if options.rebuild:
+                arguments.insert(0, "--no-cache")
             if engine.name == PODMAN:
                 await in_thread(_adapt_to_podman, Path(inputs, "Dockerfile"), build)
             try:
                 await engine.build(built, arguments, self._platform, self.deadline(SILENCE_S), on_line)
             except IdunnoError as error:
-                _explain(error, build, inputs)
+                _explain(error, build, inputs, options)
                 raise
         return MadeImage(await self._read(engine, built.tag), fingerprint)
 
@@ -162,10 +165,13 @@ def _adapt_to_podman(dockerfile: Path, build: Build) -> None:
     dockerfile.write_bytes(text.encode())
 
 
-def _explain(error: IdunnoError, build: Build, inputs: str) -> None:
+def _explain(error: IdunnoError, build: Build, inputs: str, options: ProjectOptions) -> None:
     """Name the user's paths in the error, and add what the build lacked."""
     text = build.masked(str(error)).replace(str(Path(inputs, "context")), str(build.context.root))
     if build.written is not None:
         text += "; `--dry-run` prints the Dockerfile, `--apt` adds a system package, and `--python` chooses the Python"
     warnings = [*build.project.warnings, *build.warnings, *build.missed_in(text)]
-    error.args = ("\n".join([text, *(f"warning: {line}" for line in warnings)]),)
+    lines = [text, *(f"warning: {line}" for line in warnings)]
+    if python := build.python_asked_in(text):
+        lines += ["", f"A pinned package needs Python {python}:", "", replace(options, python=python).deploy_command()]
+    error.args = ("\n".join(lines),)

@@ -13,6 +13,7 @@ from blake3 import blake3
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
 from idunno.models.kinds.ignore_file import IGNORE
+from idunno.models.kinds.releases import numbers_of
 from idunno.models.known.credentials import redacted
 from idunno.planner.builds.build_inputs import BuildInputs, build_inputs, check_inputs, input_warnings
 from idunno.planner.builds.builder import origin_of
@@ -33,6 +34,7 @@ from idunno.planner.starts.shell import lines_of
 
 LARGE_BYTES: Final = 50_000_000
 _COPIES_ALL: Final = re.compile(r"(?im)^(?:COPY|ADD) (?:--ch\S+ )*\./? .*")
+_UNMET_PIN: Final = re.compile(r"No matching distribution found for [\w.-]+==([\w.]+)")
 _NEEDS_REPOSITORY: Final = {
     ".git": r"(?i)not a git repo|setuptools.scm was unable|InvalidGitRepository|\s\.git\b",
     ".dvc": r"(?i)not inside of a DVC repo",
@@ -99,6 +101,14 @@ class Build:
         for name, sign in _NEEDS_REPOSITORY.items():
             if self.context.left_out.get(f"{name}/") == HIDDEN and re.search(sign, failure):
                 yield f"{name}/ is left out: if the build needs it, add `!{name}/` to {IGNORE}"
+
+    def python_asked_in(self, failure: str) -> str:
+        """The newer Python that pip says a pin needs, if `--python` can choose it; else ""."""
+        if self.written is None or not (pin := _UNMET_PIN.search(failure)):
+            return ""
+        needed = re.search(rf"[:;] {re.escape(pin[1])} Requires-Python (?:\S*, ?)?>= ?(3\.\d+)", failure)
+        is_newer = needed and numbers_of(needed[1]) > numbers_of(self.written.parts.python)
+        return needed[1] if needed and is_newer else ""
 
     def masked(self, output: str) -> str:
         """The engine's output without private build arguments or an index's credentials."""
