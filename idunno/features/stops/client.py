@@ -16,7 +16,7 @@ from idunno.models.hosted.stopping import STOP_TIMEOUT_MAX_S
 
 ASK_S: Final = 3.0
 FOLLOW_S: Final = 2.0
-POLL_S: Final = 0.1
+POLL_S: Final = 0.05
 DRAIN_S: Final = 3.0
 """How long a command that is done waits for a drain. An open stream makes that last a minute."""
 
@@ -107,7 +107,7 @@ class _Watch:
 
 
 def _pause_s(waited_s: float) -> float:
-    return min(POLL_S + waited_s / 10, FOLLOW_S)
+    return min(POLL_S + waited_s / 50, FOLLOW_S)
 
 
 def _why_unconfirmed(report: StopReport) -> str:
