@@ -1,5 +1,6 @@
 """A stop is over only when every living node has confirmed that no process is left."""
 
+from itertools import repeat
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
@@ -32,7 +33,7 @@ async def test_it_waits_for_silent_nodes_and_failed_calls_and_names_nodes_that_a
 
 async def test_a_node_that_stays_silent_is_named():
     with pytest.raises(DeadlineExceeded, match="n2"):
-        await warnings_after([StopReport(silent=["n2"])] * 100)
+        await warnings_after(repeat(StopReport(silent=["n2"])))
 
 
 @pytest.mark.parametrize(("presence", "is_unknown"), [("failed", True), ("stopped", False)])
