@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import idunno
-from tests.cluster.harness import TOP, Cluster, until
+from tests.cluster.harness import TOP, Cluster, is_listening, until
 from tests.cluster.membership.old_releases import Mixed, old_release
 
 pytestmark = pytest.mark.cluster
@@ -67,7 +67,8 @@ def processes(cluster, name):
 
     def all_addresses():
         known = [one["http"] for one in cluster.members()]
-        return known if all(known) else None
+        # A restarted node may be listed with its former address for a moment.
+        return known if all(one and is_listening(int(one.rpartition(":")[2])) for one in known) else None
 
     addresses = until(all_addresses, "the HTTP addresses of all nodes")
     with ThreadPoolExecutor(8) as pool:
