@@ -65,7 +65,7 @@ def test_after_a_no_or_in_a_script_the_deploy_goes_on(cluster, project):
 
 
 def test_the_first_crash_shows_before_the_further_attempts(cluster, project):
-    (project / "model.py").write_text(f"import time\ntime.sleep(1.5)\n{NEEDS_KEY}")
+    (project / "model.py").write_text(f"import time\ntime.sleep(1.5)  # it loads its weights\n{NEEDS_KEY}")
     said = cluster.run("deploy", "m", str(project), "--network", "5432").stderr  # with a network, it is tried again
     assert said.index("Traceback") < said.rindex("n1: failed")
     assert said.count("Traceback") == 1
@@ -76,7 +76,7 @@ def test_a_refused_download_shows_during_the_start_and_in_the_last_line(cluster,
 import contextlib, time, urllib.request
 with contextlib.suppress(OSError):
     urllib.request.urlretrieve("http://127.0.0.1:{free_ports(1)}/voices", "voices")
-time.sleep(3)
+time.sleep(3)  # it loads its other weights
 {PREDICT}""")
     done = cluster.run("deploy", "m", str(project))
     assert done.returncode == 0
