@@ -3,6 +3,7 @@
 import os
 import pty
 import select
+import socket
 import subprocess
 import sys
 from contextlib import suppress
@@ -15,6 +16,12 @@ pytestmark = pytest.mark.cluster
 PREDICT = "def predict(batch: list):\n    return batch\n"
 NEEDS_KEY = f"import os\nos.environ['KEY']\n{PREDICT}"
 QUESTION = "[y/N]"
+WAIT_FOR_TEST = """
+import contextlib, socket
+def wait_for_test():
+    with contextlib.suppress(ConnectionError):  # the test holds no later start
+        socket.create_connection(("127.0.0.1", {port})).recv(1)
+"""
 
 
 @pytest.fixture(scope="module")
@@ -64,22 +71,42 @@ def test_after_a_no_or_in_a_script_the_deploy_goes_on(cluster, project):
     assert on_terminal(cluster, project, "n", "y")[0] == 0
 
 
+def deploy_with_held_start(cluster, project, code, *, start, until):
+    """The status, stderr and stdout of a deploy. In that start of `code`, `wait_for_test()` returns
+    only when the deploy has printed `until`."""
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(60)
+        port = server.getsockname()[1]
+        (project / "model.py").write_text(WAIT_FOR_TEST.format(port=port) + code)
+        process = cluster.start("deploy", "m", str(project), "--network", str(port))
+        for _ in range(start - 1):
+            server.accept()[0].close()
+        with server.accept()[0]:
+            said = ""
+            while until not in said:
+                line = process.stderr.readline()
+                assert line, said
+                said += line
+    said += process.stderr.read()
+    return process.wait(60), said, process.stdout.read()
+
+
 def test_the_first_crash_shows_before_the_further_attempts(cluster, project):
-    (project / "model.py").write_text(f"import time\ntime.sleep(1.5)  # it loads its weights\n{NEEDS_KEY}")
-    said = cluster.run("deploy", "m", str(project), "--network", "5432").stderr  # with a network, it is tried again
+    code = f"wait_for_test()\n{NEEDS_KEY}"
+    status, said, _ = deploy_with_held_start(cluster, project, code, start=2, until="KeyError")
+    assert status != 0
     assert said.index("Traceback") < said.rindex("n1: failed")
     assert said.count("Traceback") == 1
 
 
 def test_a_refused_download_shows_during_the_start_and_in_the_last_line(cluster, project):
-    (project / "model.py").write_text(f"""
-import contextlib, time, urllib.request
+    code = f"""
+import urllib.request
 with contextlib.suppress(OSError):
     urllib.request.urlretrieve("http://127.0.0.1:{free_ports(1)}/voices", "voices")
-time.sleep(3)  # it loads its other weights
-{PREDICT}""")
-    done = cluster.run("deploy", "m", str(project))
-    assert done.returncode == 0
-    assert done.stderr.index("refused a download") < done.stderr.index("n1: ready")
-    assert done.stderr.count("refused a download") == 1
-    assert "refused a download" in done.stdout
+wait_for_test()
+{PREDICT}"""
+    status, said, last = deploy_with_held_start(cluster, project, code, start=1, until="refused a download")
+    assert status == 0
+    assert said.count("refused a download") == 1
+    assert "refused a download" in last
