@@ -11,6 +11,7 @@ SYSTEM_PACKAGES: Final = {
     "libgl1 libglib2.0-0": "opencv-python opencv-contrib-python ultralytics mediapipe paddleocr deepface docling "
     "rapidocr-onnxruntime supervision python-doctr",
     "libglib2.0-0": "opencv-python-headless",
+    "libsm6 libxext6 libxrender1": "opencv-python opencv-contrib-python",  # up to release 4.2
     "ffmpeg": "openai-whisper whisper whisperx pydub ffmpeg-python moviepy librosa torchaudio torchcodec yt-dlp",
     "libsndfile1": "soundfile librosa",
     "libgomp1": "lightgbm paddlepaddle pycaret",

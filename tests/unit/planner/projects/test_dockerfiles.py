@@ -108,6 +108,7 @@ def test_the_python_is_the_declared_one(files: Files, python: str) -> None:
         ({"requirements.txt": "-e .", "setup.py": "setup(name='a', install_requires=['six'])"}, "install six flask"),
         ({"requirements.txt": "./v/a-1-py3-none-any.whl", "v/a-1-py3-none-any.whl": ""}, "file:///app/v/a-1-py3"),
         ({"requirements.txt": "a @ git+https://example.com/a.git@v1\nopencv-python"}, "git libgl1 libglib2.0-0 "),
+        ({"requirements.txt": "opencv-python==4.2.0.34"}, "libsm6 libxext6 libxrender1 "),
         ({"Aptfile": "jq # why\r\nlibgl1-mesa-glx\r\n"}, "recommends jq libgl1 "),
         ({"environment.yml": "dependencies:\n- flask=3.0\n- pip:\n  - six"}, "install 'flask==3.0.*' six g"),
         ({"pyproject.toml": '[project]\ndependencies = ["flask>2"]'}, "install 'flask>2' gunicorn"),
