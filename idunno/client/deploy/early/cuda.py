@@ -7,7 +7,7 @@ from typing import Final
 
 from idunno.models.findings import Finding, Gain
 from idunno.models.hosted.needs import GPU
-from idunno.models.kinds.files import REQUIREMENTS
+from idunno.models.kinds.files import requirements_in
 from idunno.models.known import pythons
 from idunno.models.requirements.indexes import CUDA_NOTICE, TORCH_NOTE, is_cpu_build
 from idunno.models.requirements.lines import lines_of, name_of
@@ -49,10 +49,8 @@ def sandbox_installs_cuda(attempt: Attempt) -> bool:
         return False
     if any(is_cpu_build(file.name) for file in found.files if file.name.endswith(".whl")):
         return False
-    file = next((one for one in found.files if one.name == REQUIREMENTS), None)
-    if file is None or found.run_files.requirements.are_met_by_own_packages():
-        return False
-    return _has_usual_torch(lines_of(file.path.read_bytes() if file.path else file.content))
+    has_torch = _has_usual_torch(lines_of(requirements_in(found.files)))
+    return has_torch and not found.run_files.requirements.are_met_by_own_packages()
 
 
 def takes_cpu_build(command: WholeCommand) -> bool:

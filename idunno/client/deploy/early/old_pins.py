@@ -6,7 +6,7 @@ import platform
 
 from idunno.base.text import some_of
 from idunno.models.findings import Finding, Gain
-from idunno.models.kinds.files import REQUIREMENTS
+from idunno.models.kinds.files import requirements_in
 from idunno.models.known import pythons
 from idunno.models.requirements.lines import lines_of, name_of
 from idunno.planner.advice.attempts import Attempt
@@ -18,10 +18,7 @@ def old_pins(attempt: Attempt) -> list[Finding]:
     options, found = attempt.options, attempt.found
     if found is None or options.container or options.relax:
         return []
-    file = next((one for one in found.files if one.name == REQUIREMENTS), None)
-    if file is None:
-        return []
-    lines = lines_of(file.path.read_bytes() if file.path else file.content)
+    lines = lines_of(requirements_in(found.files))
     own_wheels = {
         name_of(one.name.rpartition("/")[2].partition("-")[0]) for one in found.files if one.name.endswith(".whl")
     }
