@@ -20,6 +20,7 @@ from idunno.client.containers.podman_store import read_store
 from idunno.client.containers.progress import Progress
 from idunno.client.containers.saving import save_new
 from idunno.client.containers.scratch import remove_abandoned
+from idunno.models.findings import Finding, Kind, Remedy, with_findings
 from idunno.models.images.archive import read_archive
 from idunno.models.images.config import check_size, slow_transfer_s
 from idunno.models.images.image import KnownLayers, SavedImage
@@ -100,7 +101,7 @@ class ImageMaker:
             try:
                 await engine.build(built, arguments, self._platform, self.deadline(SILENCE_S), on_line)
             except IdunnoError as error:
-                _explain(error, build, inputs, options)
+                _explain(error, build, inputs)
                 raise
         return MadeImage(await self._read(engine, built.tag), fingerprint)
 
@@ -165,7 +166,7 @@ def _adapt_to_podman(dockerfile: Path, build: Build) -> None:
     dockerfile.write_bytes(text.encode())
 
 
-def _explain(error: IdunnoError, build: Build, inputs: str, options: ProjectOptions) -> None:
+def _explain(error: IdunnoError, build: Build, inputs: str) -> None:
     """Name the user's paths in the error, and add what the build lacked."""
     text = build.masked(str(error)).replace(str(Path(inputs, "context")), str(build.context.root))
     if build.written is not None:
@@ -173,5 +174,7 @@ def _explain(error: IdunnoError, build: Build, inputs: str, options: ProjectOpti
     warnings = [*build.project.warnings, *build.warnings, *build.missed_in(text)]
     lines = [text, *(f"warning: {line}" for line in warnings)]
     if python := build.python_asked_in(text):
-        lines += ["", f"A pinned package needs Python {python}:", "", replace(options, python=python).deploy_command()]
+        finding = Finding(Kind.OTHER, "", f"a pinned package needs Python {python}", Remedy(python=python))
+        with_findings(error, finding)
+        lines.append(str(finding))
     error.args = ("\n".join(lines),)

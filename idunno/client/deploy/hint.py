@@ -281,12 +281,15 @@ class Hint:
 
     def _additions(self, command: WholeCommand) -> list[str]:
         given, whole = self._options, command.options
-        has_other_flags = replace(whole, release=given.release).container_flags() != given.container_flags()
+        rest = replace(whole, release=given.release, python=given.python)
+        has_other_flags = rest.container_flags() != given.container_flags()
         is_carried = command.attempt.candidate is not None and has_other_flags
         has_variables = any(one.kind == Kind.VARIABLE for one in command.attempt.guesses)
         additions = {
             "it is built and started as its owner says": is_carried or has_variables,
             "`--command` saves its model before it serves": whole.command != given.command and not is_carried,
+            "`--python` chooses the Python that its pins need": whole.python != given.python,
+            "`--relax` installs the nearest releases that work": whole.relax != given.relax,
             "`--env-file` sets its variables": whole.env_file != given.env_file,
             "`--env` sets its variables": whole.env != given.env and not has_variables,
             "`--fetch` stores its downloads": whole.fetch != given.fetch,
@@ -314,6 +317,8 @@ class Hint:
             "gpus": options.needs != given.needs and options.needs.gpus > 1 and options.needs.gpus,
             "command": options.command != given.command and options.command,
             "release": options.release != given.release,
+            "python": options.python != given.python and options.python,
+            "relax": options.relax != given.relax,
             "path": options.path != given.path and options.path,
             "target": options.target != given.target and options.target,
             **{f"build_args.{name}": text for name, text in options.build_args.items() if name not in given.build_args},

@@ -38,7 +38,7 @@ from idunno.planner.starts.recipes import Recipe
 
 log = logging.getLogger("idunno.client")
 
-_MAY_BRING_MODULES: Final = (Gain.PYTHON, Gain.ANY_PACKAGES, Gain.COMMANDS, Gain.OWN_SERVER)
+_MAY_BRING_MODULES: Final = (Gain.PYTHON, Gain.OLDER_PYTHON, Gain.ANY_PACKAGES, Gain.COMMANDS, Gain.OWN_SERVER)
 """With these, an image has other packages than the sandbox, or starts in another way."""
 
 
@@ -157,6 +157,9 @@ def _is_supplied(lack: Finding, planned: Attempt) -> bool:
         return any(one.remedy.release for one in planned.findings)
     if lack.remedy.container == Gain.NEWER_PYTHON:  # and not a typing error
         return any(has_newer_syntax(folder, name) for name in folder.files if name.endswith(".py"))
+    if lack.remedy.container == Gain.OLDER_PYTHON:
+        version = pythons.of_image(build.recipe.base)
+        return not version or pythons.allows(lack.subject, version)
     if lack.remedy.container == Gain.OWN_IMAGE:
         return build.written is None
     if lack.remedy.container == Gain.PYTHON:

@@ -176,7 +176,10 @@ def _without_fetch(remedy: Remedy) -> Remedy:
 
 
 def _with_remedy(options: ProjectOptions, remedy: Remedy) -> ProjectOptions:
-    """The user's own options win."""
+    """The user's own options win, except a Python whose build has failed."""
+    options = replace(options, python=remedy.python or options.python)
+    if remedy.relax and not options.container:
+        options = replace(options, relax=True)
     if remedy.fetch and options.fetch is None and not options.fetches:
         options = replace(options, fetch=True)
     options = replace(options, fetch_only=options.fetch_only or remedy.fetch_only)

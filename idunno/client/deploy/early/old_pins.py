@@ -3,28 +3,42 @@
 from __future__ import annotations
 
 import platform
+import re
+from typing import Final
 
 from idunno.base.text import some_of
-from idunno.models.findings import Finding, Gain
-from idunno.models.kinds.files import requirements_in
+from idunno.models.findings import Finding, Gain, Kind, Remedy
+from idunno.models.kinds import FoundModel
 from idunno.models.known import pythons
-from idunno.models.requirements.lines import lines_of, name_of
+from idunno.models.requirements import RELAX, applying, split_hashes
+from idunno.models.requirements.lines import name_of
 from idunno.planner.advice.attempts import Attempt
 from idunno.planner.dockerfiles.base_image import limits_of_pins
 
+_EARLY_WHEELS: Final = {"3.11": ("torch==1.13.0", "torch==1.13.1")}
+"""These exist, though an image gets an older Python for them: their torchvision has none."""
+
 
 def old_pins(attempt: Attempt) -> list[Finding]:
-    """At most one. As elsewhere, this Python stands for the workers'. Raises OSError."""
+    """One finding for all such pins, or none. Its subject is the range of Pythons that has their
+    wheels. This Python stands for the workers'. Raises InvalidArgument."""
     options, found = attempt.options, attempt.found
-    if found is None or options.container or options.relax:
+    if found is None or options.container or options.relax or found.run_files.requirements.mode == RELAX:
         return []
-    lines = lines_of(requirements_in(found.files))
-    own_wheels = {
-        name_of(one.name.rpartition("/")[2].partition("-")[0]) for one in found.files if one.name.endswith(".whl")
-    }
     python = ".".join(platform.python_version_tuple()[:2])
-    pins = [pin for pin, limit in limits_of_pins(lines) if not pythons.allows(limit, python)]
-    if lacking := [pin for pin in pins if name_of(pin) not in own_wheels]:
-        text = f"PyPI has no wheel of {some_of(lacking)} for Python {python}, and the sandbox installs only wheels"
-        return [Finding.outside_container(Gain.ANY_PACKAGES, text)]
-    return []
+    pins = [pin for pin in _from_the_index(found) if pin not in _EARLY_WHEELS.get(python, ())]
+    lacking = {pin: limit for pin, limit in limits_of_pins(pins) if not pythons.allows(limit, python)}
+    if not lacking:
+        return []
+    text = f"PyPI has no wheel of {some_of(list(lacking))} for Python {python}, and the sandbox installs only wheels"
+    remedy = Remedy(container=Gain.OLDER_PYTHON, relax=True)
+    return [Finding(Kind.OTHER, "", text, remedy, subject=",".join(lacking.values()))]
+
+
+def _from_the_index(found: FoundModel) -> list[str]:
+    """The requirements that apply here and have no wheel in the project, each as a name and its
+    versions."""
+    wheels = [one.name.rpartition("/")[2] for one in found.files if one.name.endswith(".whl")]
+    own = {name_of(wheel.partition("-")[0]) for wheel in wheels}
+    lines = [split_hashes(line)[0] for line in applying(found.run_files.requirements.lines)]
+    return [re.sub(r"\[.*?\]|;.*|\s", "", line) for line in lines if name_of(line) not in own]

@@ -5,6 +5,7 @@ import pytest
 from idunno.base.errors import InvalidArgument
 from idunno.client.containers.images import _explain
 from idunno.client.deploy.containers import container_plan
+from idunno.client.deploy.hint import Hint
 from idunno.client.deploy.request import DeployRequest
 from idunno.planner.runs.options import ProjectOptions
 from tests.containers.engine import write_files
@@ -15,13 +16,36 @@ IGNORED = (
 )
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("pin", "python"), [("2.0", "3.12"), ("12.0", "3.13"), ("1.0", ""), ("3.0", "")])
+pytestmark = pytest.mark.slow
+
+
+def failed_build(folder, pin, files=()):
+    """The hint and the printed commands after pip has refused that pin."""
+    write_files(folder, {"main.py": "", "requirements.txt": f"lib{pin}", **dict(files)})
+    options = ProjectOptions(container=True, command="python main.py", python="3.10")
+    request = DeployRequest("app", folder, project=options)
+    hint = Hint(request)
+    hint.read_build()
+    error = InvalidArgument(f"{IGNORED}\nERROR: No matching distribution found for lib{pin}\nError: building")
+    _explain(error, container_plan(folder, request).build, "inputs")
+    hint.add_to(error)
+    return hint, [line for line in str(error).splitlines() if line.startswith("  idunno deploy")]
+
+
+@pytest.mark.parametrize(
+    ("pin", "python"),
+    [
+        *((pin, "3.12") for pin in ("==2.0", "==2.0.0", "==2", "==2.0.*", "~=2.0", ">=2.0")),
+        *[("==12.0", "3.13"), ("==1.0", ""), ("==3.0", ""), ("==2.0.1", ""), ("==20", "")],
+    ],
+)
 def test_a_pin_for_a_newer_python_gets_the_command_with_that_python(tmp_path, pin, python):
-    write_files(tmp_path, {"main.py": "", "requirements.txt": f"lib=={pin}"})
-    options = ProjectOptions(command="python main.py", python="3.10")
-    plan = container_plan(tmp_path, DeployRequest("app", tmp_path, project=options))
-    error = InvalidArgument(f"{IGNORED}\nERROR: No matching distribution found for lib=={pin}\nError: building")
-    _explain(error, plan.build, "inputs", plan.options)
-    commands = [line for line in str(error).splitlines() if line.startswith("  idunno deploy")]
-    assert [line.rpartition("--python ")[2] for line in commands] == [python] * bool(python)
+    _, commands = failed_build(tmp_path, pin)
+    assert [line.rpartition("--python ")[2].split()[0] for line in commands] == [python] * bool(python)
+
+
+def test_that_command_is_the_only_one_and_has_all_else_that_the_project_needs(tmp_path):
+    hint, (command,) = failed_build(tmp_path, "==2.0", {".env": "KEY=1"})
+    assert "--python 3.12" in command
+    assert "--env-file" in command
+    assert hint.offered_lines == [command]

@@ -1,6 +1,7 @@
 """What a first deploy says before its upload or build, and what it leaves out afterwards."""
 
 import shlex
+import sys
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, MagicMock, Mock
@@ -21,6 +22,7 @@ from idunno.planner.runs.options import ProjectOptions
 from tests.containers.engine import write_files
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+PYTHON = f"3.{sys.version_info.minor}"
 FLASK = "import flask\napp = flask.Flask(__name__)\napp.get('/')(str)\n"
 APP = {"app.py": FLASK, "requirements.txt": "flask\ngunicorn\n"}
 TORCH = {"requirements.txt": "flask\ngunicorn\ntorch\n"}
@@ -200,6 +202,13 @@ def test_a_log_that_ends_with_a_blank_line_is_not_taken_as_shown():
         ({}, {"relax": True}, ["--env-file .env --relax"]),
         ({"wheels/numpy-1.18.3-py3-none-any.whl": ""}, {}, ["--env-file .env"]),
         ({"requirements.txt": "flask\nnumpy>=1.18.3"}, {}, ["--env-file .env"]),
+        ({"requirements.txt": 'flask\nnumpy==1.18.3 ; python_version >= "3.8"'}, {}, ["--env-file .env --relax"]),
+        ({"requirements.txt": 'flask\nnumpy==1.18.3 ; python_version < "3.9"'}, {}, ["--env-file .env"]),
+        ({"requirements.txt": "flask\npandas[excel] == 1.3.5"}, {}, ["--env-file .env --relax"]),
+        ({"requirements.txt": "# idunno: relax\nflask\nnumpy==1.18.3"}, {}, ["--env-file .env"]),
+        ({}, {"container": False}, ["--env-file .env --relax --no-container"]),
+        (image(python=PYTHON), {}, ["--env-file .env --relax"]),
+        (image(python="3.8"), {}, ["--env-file .env --container"]),
     ],
 )
 async def test_no_sandbox_is_offered_for_a_pin_that_is_known_to_lack_a_wheel(begin, files, options, early):

@@ -36,6 +36,7 @@ REMEDIES = {
     "release": True,
     "fetch_only": ("org/small",),
     "first_script": "app.py",
+    "python": "3.12",
 }
 REQUEST = ["hello", "--param", "a=1"]
 
