@@ -19,6 +19,11 @@ def findings(machine: Machine, *levels: str) -> list[dict[str, Any]]:
     return [one for one in found if one["check"] in ABOUT_THE_NETWORK and one["level"] in levels]
 
 
+def until_gateways_respond(machine: Machine) -> None:
+    """A node's gateway starts after the node is healthy."""
+    until(lambda: "gateway links" not in [one["check"] for one in findings(machine, "warning")], "all gateways")
+
+
 def assert_names_mtu(machine: Machine, node: str, mtu: int) -> None:
     (problem,) = findings(machine, "problem")
     assert (problem["check"], problem["node"]) == ("packets", node)
@@ -31,6 +36,7 @@ def test_doctor_names_the_mtu_wherever_it_runs_and_accepts_both_remedies(network
     a, b, c, client = network.machines
     network.form_cluster(a, b, c)
     network.log_in(client, network[bad], "admin")
+    until_gateways_respond(client)
     assert findings(client, "warning", "problem") == []
 
     network[bad].set_link(LOSES_LARGE_PACKETS)
@@ -90,6 +96,7 @@ def test_after_a_remedy_the_cluster_is_healthy_and_stores_all_copies(network: Ne
     a.run("status", "--wait", 90)
     a.run("put", network.random_file("file", 5_000_000), "file")
     assert a.blocks() == b.blocks() == c.blocks() != set()
+    until_gateways_respond(b)
     others = [one["check"] for one in b.json("doctor")["findings"] if one["level"] != "ok"]
     assert [check for check in others if check in ABOUT_THE_NETWORK] == ["packets"] * (remedy == "probing")
 
