@@ -10,7 +10,6 @@ import shutil
 import signal
 import ssl
 import subprocess
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -40,6 +39,13 @@ def predict(batch: numpy.ndarray):
     for _ in range(int(batch[0, 0])):
         kept.append(b"x" * 10**6)
     return [os.getpid()] * len(batch)
+"""
+HAS_STATE = """
+import os
+kept = b"x" * 600 * 10**6
+def app(environ, start_response):
+    start_response("200 OK", [("Content-Type", "application/json")])
+    return [str(os.getpid()).encode()]
 """
 
 
@@ -167,9 +173,12 @@ def test_a_lightgbm_model_answers_as_its_library_does(container):
 
 def test_the_model_that_grows_is_ended_before_the_container_is_full(container):
     (container.work / "takes.py").write_text(TAKES_MEMORY)
-    with ThreadPoolExecutor() as pool:
-        list(pool.map(lambda name: container.idunno("deploy", name, "/work/takes.py"), ["large", "growing"]))
-    large = container.idunno("predict", "large", "[600]")
+    (project := container.work / "large").mkdir()  # it has state, since a stateless model would give way
+    (project / "app.py").write_text(HAS_STATE)
+    (project / "model.toml").write_text("processes = 1")
+    container.idunno("deploy", "growing", "/work/takes.py")
+    container.idunno("deploy", "large", "/work/large", "--web", "app:app", "--route", "/", "--workers", "1")
+    large = container.idunno("predict", "large", "[0]")
     container.idunno("predict", "growing", "[0]")
     run("sleep", 11)  # the node forgets growth after 10 s
 
