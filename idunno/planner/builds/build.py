@@ -34,8 +34,10 @@ from idunno.planner.starts.shell import lines_of
 
 LARGE_BYTES: Final = 50_000_000
 _COPIES_ALL: Final = re.compile(r"(?im)^(?:COPY|ADD) (?:--ch\S+ )*\./? .*")
-_UNMET_PIN: Final = re.compile(r"No matching distribution found for [\w.-]+[=~>]=(\d+(?:\.\d+)*?)(?:\.0)*(?![.]?\d)")
-"""Its group is the release, without zeros at the end."""
+_UNMET_PIN: Final = re.compile(
+    r"No matching distribution found for [\w.-]+[=~>]=(\d+(?:\.\d+)*?)(?:\.0)*(?![.]?\d)((?:\.?[a-z]+\d+)*)"
+)
+"""Its groups are the release without zeros at the end, and a suffix such as rc1."""
 _NEEDS_REPOSITORY: Final = {
     ".git": r"(?i)not a git repo|setuptools.scm was unable|InvalidGitRepository|\s\.git\b",
     ".dvc": r"(?i)not inside of a DVC repo",
@@ -107,7 +109,8 @@ class Build:
         """The newer Python that pip says a pin needs, if `--python` can choose it; else ""."""
         if self.written is None or not (pin := _UNMET_PIN.search(failure)):
             return ""
-        needed = re.search(rf"[:;] {re.escape(pin[1])}(?:\.0)* Requires-Python (?:\S*, ?)?>= ?(3\.\d+)", failure)
+        release = rf"{re.escape(pin[1])}(?:\.0)*{re.escape(pin[2])}"
+        needed = re.search(rf"[:;] {release} Requires-Python (?:\S*, ?)?>= ?(3\.\d+)", failure)
         if needed is None:
             return ""
         return needed[1] if numbers_of(needed[1]) > numbers_of(self.written.parts.python) else ""

@@ -15,8 +15,9 @@ from idunno.models.requirements.lines import name_of
 from idunno.planner.advice.attempts import Attempt
 from idunno.planner.dockerfiles.base_image import limits_of_pins
 
-_EARLY_WHEELS: Final = {"3.11": ("torch==1.13.0", "torch==1.13.1")}
-"""These exist, though an image gets an older Python for them: their torchvision has none."""
+_TORCH_1_13: Final = re.compile(r"torch[=~<]=1\.13[\d.*]*")
+"""PyPI has its wheels for Python 3.11. An image still gets an older Python, because the matching
+torchvision has no such wheel."""
 
 
 def old_pins(attempt: Attempt) -> list[Finding]:
@@ -26,7 +27,7 @@ def old_pins(attempt: Attempt) -> list[Finding]:
     if found is None or options.container or options.relax or found.run_files.requirements.mode == RELAX:
         return []
     python = ".".join(platform.python_version_tuple()[:2])
-    pins = [pin for pin in _from_the_index(found) if pin not in _EARLY_WHEELS.get(python, ())]
+    pins = [pin for pin in _from_the_index(found) if not (python == "3.11" and _TORCH_1_13.fullmatch(pin))]
     lacking = {pin: limit for pin, limit in limits_of_pins(pins) if not pythons.allows(limit, python)}
     if not lacking:
         return []

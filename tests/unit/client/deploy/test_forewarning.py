@@ -214,3 +214,20 @@ def test_a_log_that_ends_with_a_blank_line_is_not_taken_as_shown():
 async def test_no_sandbox_is_offered_for_a_pin_that_is_known_to_lack_a_wheel(begin, files, options, early):
     deploy = await begin({"requirements.txt": "flask\nnumpy==1.18.3", ".env": "KEY=1"} | files, **options)
     assert commands(*deploy.told) == early
+
+
+@pytest.mark.parametrize("pin", ["==1.13.1", "==1.13", "==1.13.*", "~=1.13.1", "==1.12.1"])
+async def test_pytorch_1_13_needs_no_other_release_on_python_3_11(begin, monkeypatch, pin):
+    monkeypatch.setattr("platform.python_version_tuple", lambda: ("3", "11", "0"))
+    deploy = await begin({"requirements.txt": f"flask\ntorch{pin}"}, container=False)
+    assert commands(*deploy.told) == (["--relax --no-container"] if pin == "==1.12.1" else [])
+
+
+async def test_advice_for_a_container_does_not_name_the_relax_that_it_drops(begin):
+    deploy = await begin(image("RUN apt-get install -y ffmpeg"), relax=True)
+    assert commands(*deploy.told) == ["--container"]
+    assert "relax" not in "".join(deploy.told)
+    deploy.hint._is_declared = True
+    advice = deploy.hint.text(has_failed=True)
+    assert "container = true" in advice
+    assert "relax" not in advice
