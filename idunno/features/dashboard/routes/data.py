@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
@@ -43,6 +44,8 @@ from idunno.models.openai import CHAT, TRANSCRIPTIONS
 from idunno.models.parameters import CONTRIBUTION_KINDS
 from idunno.scheduler.api.calls import SET_STOPPED, ByModel, StopModel
 from idunno.wire.calls import Role, receive_all
+
+log = logging.getLogger("idunno.gateway")
 
 SNAPSHOT_S: Final = 10.0
 EVENTS_S: Final = 3_600.0
@@ -150,20 +153,21 @@ class Dashboard:
         request.on_disconnect, request.on_drain = task.cancel, drained.set
         self._open_pages[viewer.name] += 1
         try:
-            with suppress(IdunnoError):  # the page reconnects, and gets the reason then
-                async with (
-                    self._clients.cluster_of(viewer) as cluster,
-                    cluster.session.open(WATCH, Watch(events=True), timeout_s=EVENTS_S) as stream,
-                ):
-                    while (item := await stream.receive()) is not None:
-                        has_ended = viewer is not ANONYMOUS and await self._viewers.viewer(request) != viewer
-                        if has_ended or request.server_is_stopping:
+            async with (
+                self._clients.cluster_of(viewer) as cluster,
+                cluster.session.open(WATCH, Watch(events=True), timeout_s=EVENTS_S) as stream,
+            ):
+                while (item := await stream.receive()) is not None:
+                    has_ended = viewer is not ANONYMOUS and await self._viewers.viewer(request) != viewer
+                    if has_ended or request.server_is_stopping:
+                        break
+                    drained.clear()
+                    if not request.stream(bytes(item.body)):
+                        if request.method == b"HEAD":
                             break
-                        drained.clear()
-                        if not request.stream(bytes(item.body)):
-                            if request.method == b"HEAD":
-                                break
-                            await drained.wait()  # a client that stops reading is disconnected
+                        await drained.wait()  # a client that stops reading is disconnected
+        except IdunnoError as error:  # the page reconnects, and gets the reason if it lasts
+            log.info("dashboard event stream ended", extra={"error": str(error)})
         finally:
             self._open_pages -= Counter([viewer.name])
             request.end_stream()

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from idunno.base.errors import NotReady
+from idunno.base.errors import DeadlineExceeded, NotReady
 from idunno.coordinator.state_machine.schema.domains import DomainRecord
 from idunno.features.dashboard.api import LINK, WATCH
 from idunno.features.dashboard.service.sign_in import SignInService
@@ -60,7 +60,9 @@ class Site:
         try:
             await call.send(json.dumps({"you": call.actor.name}).encode() + b"\n")
             while call.request.events:
-                await call.send(await self.events.get())
+                if isinstance(event := await self.events.get(), Exception):
+                    raise event
+                await call.send(event)
             return Empty()
         finally:
             self.unwatched.set()
@@ -199,6 +201,15 @@ async def test_one_viewer_cannot_take_all_event_streams(monkeypatch):
         assert [head.split()[1] for head, _, _ in opened] == ["200", "429", "200"]
         for _, _, writer in opened:
             writer.close()
+
+
+async def test_the_log_says_why_an_event_stream_has_ended(caplog):
+    caplog.set_level("INFO", "idunno.gateway")
+    async with serving() as site:
+        site.events.put_nowait(DeadlineExceeded("the status is late"))
+        status, response = await site.ask("GET /api/events", await site.sign_in())
+    assert (status, response.endswith("0\r\n\r\n")) == (200, True)
+    assert any("the status is late" in getattr(one, "error", "") for one in caplog.records)
 
 
 async def test_the_node_stops_gathering_when_the_page_is_closed():
