@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final, TypeAlias
 
 from blake3 import blake3
+from packaging.utils import canonicalize_version
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
@@ -34,10 +35,8 @@ from idunno.planner.starts.shell import lines_of
 
 LARGE_BYTES: Final = 50_000_000
 _COPIES_ALL: Final = re.compile(r"(?im)^(?:COPY|ADD) (?:--ch\S+ )*\./? .*")
-_UNMET_PIN: Final = re.compile(
-    r"No matching distribution found for [\w.-]+[=~>]=(\d+(?:\.\d+)*?)(?:\.0)*(?![.]?\d)((?:\.?[a-z]+\d+)*)"
-)
-"""Its groups are the release without zeros at the end, and a suffix such as rc1."""
+_UNMET_PIN: Final = re.compile(r"No matching distribution found for [\w.-]+[=~>]=(\w+(?:\.\w+)*)")
+_SKIPPED_RELEASE: Final = re.compile(r"[:;] (\S+) Requires-Python (?:\S*, ?)?>= ?(3\.\d+)")
 _NEEDS_REPOSITORY: Final = {
     ".git": r"(?i)not a git repo|setuptools.scm was unable|InvalidGitRepository|\s\.git\b",
     ".dvc": r"(?i)not inside of a DVC repo",
@@ -109,11 +108,9 @@ class Build:
         """The newer Python that pip says a pin needs, if `--python` can choose it; else ""."""
         if self.written is None or not (pin := _UNMET_PIN.search(failure)):
             return ""
-        release = rf"{re.escape(pin[1])}(?:\.0)*{re.escape(pin[2])}"
-        needed = re.search(rf"[:;] {release} Requires-Python (?:\S*, ?)?>= ?(3\.\d+)", failure)
-        if needed is None:
-            return ""
-        return needed[1] if numbers_of(needed[1]) > numbers_of(self.written.parts.python) else ""
+        pythons = {canonicalize_version(release): python for release, python in _SKIPPED_RELEASE.findall(failure)}
+        needed = pythons.get(canonicalize_version(pin[1]), "")
+        return needed if numbers_of(needed) > numbers_of(self.written.parts.python) else ""
 
     def masked(self, output: str) -> str:
         """The engine's output without private build arguments or an index's credentials."""
