@@ -35,7 +35,7 @@ from idunno.planner.starts.shell import lines_of
 
 LARGE_BYTES: Final = 50_000_000
 _COPIES_ALL: Final = re.compile(r"(?im)^(?:COPY|ADD) (?:--ch\S+ )*\./? .*")
-_UNMET_PIN: Final = re.compile(r"No matching distribution found for [\w.-]+[=~>]=(\w+(?:\.\w+)*)")
+_UNMET_PIN: Final = re.compile(r"No matching distribution found for [\w.-]+(?:\S*,)?[=~>]=(\w+(?:[.+]\w+)*)")
 _SKIPPED_RELEASE: Final = re.compile(r"[:;] (\S+) Requires-Python (?:\S*, ?)?>= ?(3\.\d+)")
 _NEEDS_REPOSITORY: Final = {
     ".git": r"(?i)not a git repo|setuptools.scm was unable|InvalidGitRepository|\s\.git\b",
@@ -106,11 +106,17 @@ class Build:
 
     def python_asked_in(self, failure: str) -> str:
         """The newer Python that pip says a pin needs, if `--python` can choose it; else ""."""
-        if self.written is None or not (pin := _UNMET_PIN.search(failure)):
+        if not (pin := _UNMET_PIN.search(failure)):
             return ""
-        pythons = {canonicalize_version(release): python for release, python in _SKIPPED_RELEASE.findall(failure)}
-        needed = pythons.get(canonicalize_version(pin[1]), "")
-        return needed if numbers_of(needed) > numbers_of(self.written.parts.python) else ""
+        release = canonicalize_version(pin[1])
+        # pip lists the releases of all packages without their names, so several may match.
+        pythons = [python for one, python in _SKIPPED_RELEASE.findall(failure) if canonicalize_version(one) == release]
+        newest = max(pythons, key=numbers_of, default="")
+        return newest if self.has_python_below(newest) else ""
+
+    def has_python_below(self, python: str) -> bool:
+        """False for the project's own Dockerfile, which `--python` does not change."""
+        return self.written is not None and numbers_of(self.written.parts.python) < numbers_of(python)
 
     def masked(self, output: str) -> str:
         """The engine's output without private build arguments or an index's credentials."""

@@ -15,7 +15,7 @@ from idunno.models.requirements.lines import name_of
 from idunno.planner.advice.attempts import Attempt
 from idunno.planner.dockerfiles.base_image import limits_of_pins
 
-_TORCH_1_13: Final = re.compile(r"torch[=~<]=1\.13[\d.*]*")
+_TORCH_1_13: Final = re.compile(r"(?i)torch[=~<]=1\.13[\d.*]*")
 """PyPI has its wheels for Python 3.11. An image still gets an older Python, because the matching
 torchvision has no such wheel."""
 

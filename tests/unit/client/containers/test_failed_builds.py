@@ -13,7 +13,8 @@ from tests.containers.engine import write_files
 IGNORED = (
     "ERROR: Ignored the following versions that require a different python version: 1.0 Requires-Python >=3.7,<3.9; "
     "2.0 Requires-Python >=3.12; 12.0 Requires-Python <4,>=3.13; 3.0rc1 Requires-Python >=3.14; "
-    "4.9.0.post1 Requires-Python >=3.13"
+    "4.9.0.post1 Requires-Python >=3.13; 5.0 Requires-Python >=3.12; 5.0 Requires-Python >=3.9; "
+    "6.0+cpu Requires-Python >=3.13"
 )
 
 
@@ -39,6 +40,7 @@ def failed_build(folder, pin, files=()):
         *((pin, "3.12") for pin in ("==2.0", "==2.0.0", "==2", "==2.0.*", "~=2.0", ">=2.0")),
         *[("==12.0", "3.13"), ("==1.0", ""), ("==3.0", ""), ("==2.0.1", ""), ("==20", "")],
         *[("==3.0rc1", "3.14"), ("==4.9.0.post1", "3.13"), ("==2.0rc1", "")],
+        *[("==5.0", "3.12"), ("==6.0+cpu", "3.13"), ("<3,>=2.0", "3.12")],
     ],
 )
 def test_a_pin_for_a_newer_python_gets_the_command_with_that_python(tmp_path, pin, python):
