@@ -142,7 +142,9 @@ def _in_a_container(attempt: Attempt, lacks: Sequence[Finding]) -> list[WholeCom
 def _with_refusals(planned: Attempt, attempt: Attempt, lacks: Sequence[Finding]) -> Attempt:
     """Without the guesses on the other plan, since this one's build may download."""
     refusals = [one for one in attempt.findings if one.kind in OF_A_RUN]
-    return replace(planned, findings=[*planned.findings, *refusals, *(one for one in lacks if one.remedy.links)])
+    links = [one for one in lacks if one.remedy.links]
+    new_pins = [one for one in lacks if planned.build and planned.build.has_python_below(one.remedy.python)]
+    return replace(planned, findings=[*planned.findings, *refusals, *links, *new_pins])
 
 
 def completed(attempt: Attempt) -> WholeCommand:
@@ -177,7 +179,8 @@ def _without_fetch(remedy: Remedy) -> Remedy:
 
 def _with_remedy(options: ProjectOptions, remedy: Remedy) -> ProjectOptions:
     """The user's own options win, except a Python whose build has failed."""
-    options = replace(options, python=remedy.python or options.python)
+    if remedy.python and options.container:
+        options = replace(options, python=remedy.python)
     if remedy.relax and not options.container:
         options = replace(options, relax=True)
     if remedy.fetch and options.fetch is None and not options.fetches:

@@ -19,6 +19,7 @@ from idunno.models.hosted.downloads import OFFLINE_VARIABLE
 from idunno.models.hosted.link_advice import Advice
 
 _LINK: Final = re.compile(r"\w[\w.-]{0,99}:[1-9]\d{0,4}", re.ASCII)
+_PYTHON: Final = re.compile(r"3\.\d{1,2}", re.ASCII)
 _SUBJECT: Final = re.compile(r"[\w.:-]{1,100}", re.ASCII)
 
 
@@ -44,6 +45,7 @@ def finding_of(advice: Advice, mask: Mask) -> Finding:
         ports=tuple(port for port in advice.ports[-PORTS_MAX:] if 0 < port < 65536),
         links=(advice.link,) if _may_show(advice.link, _LINK, mask) else (),
         env=((OFFLINE_VARIABLE, "0"),) if advice.online else (),
+        python=advice.python if _PYTHON.fullmatch(advice.python) else "",
     )
     subject = advice.subject if _may_show(advice.subject, _SUBJECT, mask) else ""
     return Finding(_kind_of(advice), "", one_line(mask.text(advice.text)), remedy, subject)

@@ -109,6 +109,10 @@ class Fitting:
         names = (name for name in self._required if not self.is_left_out(name) and name not in self._brought)
         return {name: f"{name}{self._written[name]}" for name in names if not self._options(name)}
 
+    def written(self, name: str) -> SpecifierSet:
+        """The releases that the list allows."""
+        return self._written[name]
+
     def is_left_out(self, name: str) -> bool:
         return name in self._left_out or (self._may_move(name) and not self.releases(name))
 

@@ -28,6 +28,7 @@ from idunno.models.requirements.lines import name_of
 from idunno.worker.environments.fitting import Demand, Fitting
 from idunno.worker.environments.hashes import HashedPin, hashed_pins
 from idunno.worker.environments.preferences import CUDA_FOUND, REFUSAL, Wanted
+from idunno.worker.environments.python_limits import PythonLimits
 
 TURNS_MAX: Final = 200
 """Each turn settles one conflict, or passes over one release."""
@@ -41,7 +42,7 @@ _CUDA_TORCH: Final = re.compile(r"torch-([^-+]+-.*manylinux.*x86_64|[^-]+\+cu\d)
 def install(wanted: Wanted) -> None:
     """Make pip look up all requirements first, and with a mode take turns with a Fitting."""
     resolver = _pip("resolution.resolvelib.resolver").Resolver
-    original = resolver.resolve
+    original, limits = resolver.resolve, PythonLimits()
 
     def resolve(self: Any, roots: list[Any], check_supported_wheels: bool) -> Any:
         finder = self.factory._finder
@@ -50,7 +51,10 @@ def install(wanted: Wanted) -> None:
         fitting = Fitting(wanted, lambda name: _releases(name, candidates(name), fixed))
         if lacking := fitting.lacking():
             is_private = not lacking.keys().isdisjoint(wanted.options.private)
-            _refuse(_no_wheel(lacking, fitting), wanted, Gain.ANY_PACKAGES, is_private=is_private)
+            python = limits.newer_python({name: fitting.written(name) for name in lacking})
+            _refuse(
+                _no_wheel(lacking, fitting, python), wanted, Gain.ANY_PACKAGES, is_private=is_private, python=python
+            )
         if not wanted.mode:
             return original(self, roots, check_supported_wheels)
         finder.find_all_candidates = lambda name: _among(candidates(name), set(fitting.releases(name_of(name))))
@@ -67,6 +71,7 @@ def install(wanted: Wanted) -> None:
         _refuse(f"no wheels for {PYTHON} work together: {some_of(list(needs))[:LISTED_CHARACTERS_MAX]}", wanted)
 
     resolver.resolve = resolve
+    limits.watch_pip()
     _announce_cuda()
 
 
@@ -140,15 +145,17 @@ def _conflicts(causes: Iterable[Any]) -> dict[str, list[Demand]]:
     return {name: [Demand(parent, list(its.values())) for parent, its in found[name].items()] for name in found}
 
 
-def _no_wheel(lacking: dict[str, str], fitting: Fitting) -> str:
+def _no_wheel(lacking: dict[str, str], fitting: Fitting, newer_python: str) -> str:
     pins = [pin if fitting.releases(name) else f"{pin} (in any release)" for name, pin in lacking.items()]
     texts = (", ".join(pins), *(some_of(list(lacking), most) for most in range(len(pins), -1, -1)))
     listed = next(text for text in texts if len(text) <= LISTED_CHARACTERS_MAX)
-    return f"the workers' index has no wheel that works on {PYTHON} for {listed}"
+    needed = f" (the list needs Python {newer_python})" if newer_python else ""
+    return f"the workers' index has no wheel that works on {PYTHON} for {listed}{needed}"
 
 
-def _refuse(why: str, wanted: Wanted, gain: str = "", *, is_private: bool = False) -> NoReturn:
-    """`is_private`: a package of a private index is lacking, which --relax never moves."""
+def _refuse(why: str, wanted: Wanted, gain: str = "", *, is_private: bool = False, python: str = "") -> NoReturn:
+    """`is_private`: a package of a private index is lacking, which --relax never moves. `python`:
+    as in Advice."""
     first = "change the list" if wanted.mode == RELAX else "deploy with --relax for the nearest releases that work"
     if is_private:
         first = "add its private index to each worker with `pip config set global.extra-index-url URL`"
@@ -159,7 +166,7 @@ def _refuse(why: str, wanted: Wanted, gain: str = "", *, is_private: bool = Fals
         )
     if wanted.mismatch:
         why, advice = f"{wanted.mismatch}, and {why}", f"lock it for {PYTHON}, run nodes on its Python, {advice}"
-    refusal = Advice(f"{why}: {advice}", relax=wanted.mode != RELAX and not is_private, gain=gain)
+    refusal = Advice(f"{why}: {advice}", relax=wanted.mode != RELAX and not is_private, gain=gain, python=python)
     Path(REFUSAL).write_text(json.dumps(refusal), encoding="utf-8")
     os._exit(0)  # pip would catch an exception, and print its traceback
 

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import contextlib
+import html
 import http.server
+import json
 import threading
 from types import SimpleNamespace
 
 import pytest
 
 from idunno.base.errors import ModelFailed
+from idunno.models.findings import findings_of
 from idunno.worker.environments.pip_process import is_absent
 from idunno.worker.hosting.model_code import Unresolvable
 from tests.integration.worker.support import Store, installed, worker
@@ -101,6 +104,26 @@ async def test_nothing_is_stored_if_an_index_page_fails(indexes, fault):
     assert not isinstance(caught.value, Unresolvable)  # another worker may reach it
     assert "hunter2" not in str(caught.value)
     assert fault == "truncated page" or f"127.0.0.1:{indexes.private.server_port}{path}" in str(caught.value)
+
+
+def page(form, limits):
+    """With the Requires-Python of each file."""
+    if form == "html":
+        links = (f'<a href="{file}" data-requires-python="{html.escape(limit)}"></a>' for file, limit in limits.items())
+        return lambda handler: handler.respond(200, "".join(links).encode())
+    files = [{"url": file, "requires-python": limit} for file, limit in limits.items()]
+    body = json.dumps({"files": files}).encode()
+    return lambda handler: handler.respond(200, body, kind="application/vnd.pypi.simple.v1+json")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("form", ["html", "json"])
+async def test_pins_for_a_newer_python_fail_with_that_python(indexes, form):
+    indexes.private.faults["/top/"] = [page(form, {"top-3.0-cp321-cp321-linux_x86_64.whl": ">=3.21"})]
+    indexes.private.faults["/low/"] = [page(form, {"low-3.0-py3-none-any.whl": ">=3.20"})]
+    with pytest.raises(Unresolvable, match=r"Python 3\.21") as caught:
+        await indexes.versions(b"top==3.0\nlow==3.0")
+    assert [one.remedy.python for one in findings_of(caught.value)] == ["3.21"]
 
 
 @pytest.mark.slow

@@ -89,7 +89,7 @@ async def test_only_owners_get_the_report_of_the_kept_versions(monkeypatch):
 
 
 def test_a_process_can_ask_only_for_valid_options_and_shows_no_secret():
-    odd = Advice("a\x1b hunter22", (0, 443, 70_000), gain="root", link="a:1 --yes", subject="a b")
+    odd = Advice("a\x1b hunter22", (0, 443, 70_000), gain="root", link="a:1 --yes", subject="a b", python="3.9 -y")
     secret = Advice(link="hunter22:80", subject="hunter22:80")
     lines = ["no JSON", "[1]", "[" * 9_999, json.dumps(odd), *[json.dumps(secret)] * 99]
     refused, causes = reported_in(lines, Mask(["hunter22"]))

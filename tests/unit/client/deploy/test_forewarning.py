@@ -125,6 +125,22 @@ async def test_a_failure_has_one_command_and_no_finding_that_was_said(begin):
 
 
 @pytest.mark.parametrize(
+    ("files", "options", "flags"),
+    [
+        ({}, {}, "--container --python 3.20"),
+        ({".python-version": "3.21"}, {}, "--container"),
+        (image(python="3.20"), {}, "--container"),
+        ({".env": "KEY=1"}, {"container": False}, "--env-file .env --relax --no-container"),
+    ],
+)
+async def test_a_container_is_offered_with_the_newer_python_that_a_pin_needs(begin, files, options, flags):
+    deploy = await begin(files, **options)
+    remedy = Remedy(container=Gain.ANY_PACKAGES, relax=True, python="3.20")
+    deploy.hint.add_to(error := with_findings(ModelFailed("no wheel"), Finding(Kind.FAILED_LOAD, "", "", remedy)))
+    assert commands(str(error)) == [flags]
+
+
+@pytest.mark.parametrize(
     ("files", "options", "remedy"),
     [
         (TORCH, {}, "--container"),
