@@ -49,7 +49,7 @@ def with_first_script(attempt: Attempt) -> Attempt:
     if serving.directory:
         steps.insert(0, f"cd {shlex.quote(serving.directory)}")
     planned = plan_attempt(replace(attempt.options, command=" && ".join(steps), web=""))
-    observed = [one for one in attempt.findings if one.kind in OF_A_RUN]
+    observed = [one for one in attempt.findings if one.kind in OF_A_RUN or one.remedy.python]
     return replace(planned, findings=[*planned.findings, *observed])
 
 

@@ -93,6 +93,9 @@ def _with_own_dockerfile(
     if not lacks:
         return None
     planned = plan_candidate(best, options)
+    needed = ",".join(f">={one.remedy.python}" for one in lacks if one.remedy.python)
+    if planned.build and not _may_have_python(planned.build.recipe, needed):  # rule 2
+        return None
     paths = [os.path.normpath(os.path.join(options.path, one.build.dockerfile)) for one in others]
     return Suggestion(gains, [planned], paths) if (gains := _gains(planned, lacks)) else None
 
@@ -158,8 +161,7 @@ def _is_supplied(lack: Finding, planned: Attempt) -> bool:
     if lack.remedy.container == Gain.NEWER_PYTHON:  # and not a typing error
         return any(has_newer_syntax(folder, name) for name in folder.files if name.endswith(".py"))
     if lack.remedy.container == Gain.OLDER_PYTHON:
-        version = pythons.of_image(build.recipe.base)
-        return not version or pythons.allows(lack.subject, version)
+        return _may_have_python(build.recipe, lack.subject)
     if lack.remedy.container == Gain.OWN_IMAGE:
         return build.written is None
     if lack.remedy.container == Gain.PYTHON:
@@ -174,6 +176,11 @@ def _is_supplied(lack: Finding, planned: Attempt) -> bool:
         return posixpath.basename(lack.file) in build.text or lack.file == build.written.source
     used = [build.recipe, *filter(None, [build.project.service])]
     return any(one.source == lack.file for one in used) or declaring[0].kind == "script"
+
+
+def _may_have_python(recipe: Recipe, wanted: str) -> bool:
+    version = pythons.of_image(recipe.base)
+    return not version or pythons.allows(wanted, version)
 
 
 def _has_other_python(recipe: Recipe) -> bool:

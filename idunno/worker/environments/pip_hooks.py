@@ -32,7 +32,7 @@ from idunno.worker.environments.python_limits import PythonLimits
 
 TURNS_MAX: Final = 200
 """Each turn settles one conflict, or passes over one release."""
-LISTED_CHARACTERS_MAX: Final = 550
+LISTED_CHARACTERS_MAX: Final = 510
 """An error in the log has at most 1,000."""
 PYTHON: Final = f"Python {sys.version_info.major}.{sys.version_info.minor}"
 _CUDA_TORCH: Final = re.compile(r"torch-([^-+]+-.*manylinux.*x86_64|[^-]+\+cu\d)")
@@ -149,7 +149,7 @@ def _no_wheel(lacking: dict[str, str], fitting: Fitting, newer_python: str) -> s
     pins = [pin if fitting.releases(name) else f"{pin} (in any release)" for name, pin in lacking.items()]
     texts = (", ".join(pins), *(some_of(list(lacking), most) for most in range(len(pins), -1, -1)))
     listed = next(text for text in texts if len(text) <= LISTED_CHARACTERS_MAX)
-    needed = f" (the list needs Python {newer_python})" if newer_python else ""
+    needed = f" (at least Python {newer_python} is needed)" if newer_python else ""
     return f"the workers' index has no wheel that works on {PYTHON} for {listed}{needed}"
 
 

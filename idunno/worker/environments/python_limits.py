@@ -21,6 +21,7 @@ from packaging.version import InvalidVersion
 
 from idunno.models.known import pythons
 
+LIMIT_CHARACTERS_MAX: Final = 200
 _NEWER_PYTHONS: Final = [f"3.{minor}" for minor in range(sys.version_info.minor + 1, 30)]
 
 
@@ -30,8 +31,9 @@ class PythonLimits:
     def __init__(self) -> None:
         self._by_url: dict[str, str] = {}
 
-    def add(self, url: str, limit: str) -> None:
-        if _excludes_this_python(limit):
+    def add(self, url: str, limit: object) -> None:
+        """`limit`: whatever the page has. An invalid one must not fail the install."""
+        if isinstance(limit, str) and len(limit) <= LIMIT_CHARACTERS_MAX and _excludes_this_python(limit):
             self._by_url[url] = limit
 
     def watch_pip(self) -> None:
@@ -39,7 +41,7 @@ class PythonLimits:
 
         def watching(parse: Callable[..., Any], url_key: str, limit_key: str) -> Callable[..., Any]:
             def add_and_parse(entry: Mapping[str, Any], *arguments: Any, **named: Any) -> Any:
-                self.add(entry.get(url_key) or "", entry.get(limit_key) or "")
+                self.add(entry.get(url_key) or "", entry.get(limit_key))
                 return parse(entry, *arguments, **named)
 
             return add_and_parse

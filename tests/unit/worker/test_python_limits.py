@@ -13,6 +13,8 @@ INDEX = {
     "low-2.0-py3-none-any.whl": "~=3.21",
     "old-1.0-cp38-cp38-linux_x86_64.whl": ">=3.7,<3.9",
     "odd-x.y-py3-none-any.whl": ">=3.25",
+    "odd-1.0-py3-none-any.whl": 3.25,
+    "odd-2.0-py3-none-any.whl": ">=3." + "9" * 5000,
 }
 
 

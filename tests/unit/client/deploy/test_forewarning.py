@@ -27,6 +27,11 @@ FLASK = "import flask\napp = flask.Flask(__name__)\napp.get('/')(str)\n"
 APP = {"app.py": FLASK, "requirements.txt": "flask\ngunicorn\n"}
 TORCH = {"requirements.txt": "flask\ngunicorn\ntorch\n"}
 DOWNLOADS = {"app.py": f"{FLASK}from huggingface_hub import hf_hub_download\nhf_hub_download('org/tiny', 'w.bin')\n"}
+TRAINS_FIRST = {
+    "app.py": f"{FLASK}import bentoml\nbentoml.sklearn.load_model('iris:latest')\n",
+    "train.py": "import bentoml\nbentoml.sklearn.save_model('iris', None)\n",
+    "Procfile": "web: gunicorn app:app",
+}
 
 
 def image(step="", python="3.11"):
@@ -130,7 +135,9 @@ async def test_a_failure_has_one_command_and_no_finding_that_was_said(begin):
         ({}, {}, "--container --python 3.20"),
         ({".python-version": "3.21"}, {}, "--container"),
         (image(python="3.20"), {}, "--container"),
+        (image(python="3.19") | {".env": "KEY=1"}, {}, "--env-file .env --relax"),
         ({".env": "KEY=1"}, {"container": False}, "--env-file .env --relax --no-container"),
+        (TRAINS_FIRST, {}, "--container --command 'python train.py && gunicorn app:app' --python 3.20"),
     ],
 )
 async def test_a_container_is_offered_with_the_newer_python_that_a_pin_needs(begin, files, options, flags):
