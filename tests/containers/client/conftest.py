@@ -16,7 +16,7 @@ def client(cluster):
     with idunno.connect(cluster.directory) as connection:
         yield connection
         with suppress(idunno.NotFound):
-            connection.undeploy("built")
+            connection.undeploy("built", delete_volume=True)
 
 
 @pytest.fixture

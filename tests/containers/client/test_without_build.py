@@ -15,6 +15,8 @@ import yaml
 
 import idunno
 from idunno.models.fetched.layers import digests_of
+from tests.cluster.harness import free_ports
+from tests.cluster.membership.old_releases import PREVIOUS_COMMIT, Mixed, old_release
 from tests.containers.client import generated
 from tests.containers.client.making import make
 from tests.containers.engine import CACHE, Engine, small_python_image, write_files
@@ -100,6 +102,41 @@ def test_fetched_files_are_kept_until_they_are_dropped(client, call, project, mo
         runner.setenv("PATH", os.devnull)
         client.deploy("built", project, fetch=False)
     assert call("/fetched") == "False"
+
+
+def test_a_change_keeps_the_files_of_a_volume(client, call, project, monkeypatch):
+    counting = "import os\nos.makedirs('data', exist_ok=True)\nwith open('data/starts', 'a') as file: file.write('x')"
+    client.set_config("built", volumes=["data"])
+    client.deploy("built", write_files(project, {"app.py": counting + APP}), **FIRST)
+    assert deploy_without_engine(client, write_files(project, {"page.txt": "two"}), monkeypatch) < 100_000
+    assert (call("/app/page.txt"), call("/app/data/starts")) == ("two", "xx")
+
+
+def test_of_pushes_at_once_one_is_served_whole(cluster, client, call, project, monkeypatch):
+    client.deploy("built", project, **FIRST)
+    installed, pushes = call("/installed"), {}
+    with monkeypatch.context() as runner:
+        runner.setenv("PATH", os.devnull)
+        for page in "abc":
+            checkout = shutil.copytree(project, project.with_name(page))
+            write_files(checkout, {"page.txt": page, "weights.bin": page * 2_000_000})
+            pushes[page] = cluster.start("deploy", "built", str(checkout))
+    errors = {page: push.communicate(timeout=180)[1] for page, push in pushes.items()}
+    served = call("/app/page.txt")
+    assert pushes[served].returncode == 0, errors
+    assert (call("/app/weights.bin"), call("/installed")) == (served * 100, installed)
+
+
+def test_nodes_of_the_previous_release_serve_a_change(call, project, monkeypatch):
+    mixed, port = Mixed(1, old_release(PREVIOUS_COMMIT)), free_ports(1)
+    with mixed:
+        mixed.configure(http=f"127.0.0.1:{port}")
+        mixed.restart("n1", mixed.old)
+        with idunno.connect(mixed.directory) as client:
+            client.deploy("built", project, **FIRST)
+            assert deploy_without_engine(client, write_files(project, {"page.txt": "two"}), monkeypatch) < 100_000
+            assert call("/app/page.txt", base=f"http://127.0.0.1:{port}/web/built") == "two"
+        mixed.down()  # a node that is killed leaves its containers
 
 
 def test_a_build_keeps_the_python_while_the_project_allows_it(client, call, project, tmp_path):
