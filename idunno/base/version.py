@@ -2,7 +2,7 @@
 
 from typing import Final
 
-VERSION: Final = "0.8.0"
+VERSION: Final = "0.9.0"
 REPLACED: Final = "another release of idunno was installed while it ran"
 
 
