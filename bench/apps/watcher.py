@@ -123,7 +123,7 @@ def seconds_to_end(server: int, number: int) -> float:
     while (now_s := time.monotonic()) < deadline_s:
         try:
             name = Path(f"/proc/{server}/comm").read_text()
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             return now_s - crossed_s if crossed_s else 0.0
         if name.startswith("crossed") and not crossed_s:
             crossed_s = now_s

@@ -88,7 +88,7 @@ class Sender:
             answer = json.loads(await reader.readexactly(int(head.split(b"content-length: ")[1].split()[0])))
             outcome = head.split()[1].decode()
             self.examples[sort] = answer.get("error", "")
-        except (OSError, EOFError):
+        except OSError, EOFError:
             outcome = "no answer"
         self.outcomes[sort, outcome] += 1
         writer.transport.abort()

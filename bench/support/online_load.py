@@ -60,7 +60,7 @@ class HttpCluster(Cluster):
 def _runs(process: int, module: str) -> bool:
     try:
         return module.encode() in Path(f"/proc/{process}/cmdline").read_bytes()
-    except (FileNotFoundError, ProcessLookupError):  # it has just ended
+    except FileNotFoundError, ProcessLookupError:  # it has just ended
         return False
 
 

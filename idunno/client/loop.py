@@ -15,14 +15,11 @@ import threading
 import weakref
 from collections.abc import AsyncGenerator, Callable, Collection, Coroutine, Iterator
 from concurrent.futures import CancelledError, Future
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 END_S: Final = 3.0
 """The time that cancelled work has to end. A cancelled put has 2 s of it to tell the cluster that
 it was given up (sdfs/client/file_client.py, CANCELLED_S)."""
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class Pool(pools.ThreadPoolExecutor):  # asyncio accepts no other kind
@@ -31,7 +28,7 @@ class Pool(pools.ThreadPoolExecutor):  # asyncio accepts no other kind
     Python's own pool accepts no work once the main thread has ended; this one does.
     """
 
-    def submit(self, work: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, work: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         try:
             return super().submit(work, *args, **kwargs)
         except RuntimeError:
@@ -61,7 +58,7 @@ class LoopThread:
         # it in the thread that already holds it.
         self._lock = threading.RLock()
         self._calls: weakref.WeakSet[Coroutine[Any, Any, Any]] = weakref.WeakSet()
-        self._items: set[AsyncGenerator[Any, None]] = set()  # the generators that callers iterate over
+        self._items: set[AsyncGenerator[Any]] = set()  # the generators that callers iterate over
         self._loop, self._pool = asyncio.new_event_loop(), Pool()
         self._loop.set_default_executor(self._pool)
         self._thread = threading.Thread(target=self._loop.run_forever, name="idunno-client", daemon=True)
@@ -72,7 +69,7 @@ class LoopThread:
         """Whether nothing can run here now, for whatever reason."""
         return self._why_closed() is not None
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run `work` in the loop and wait for it.
 
         An interrupt here (Ctrl-C) cancels the work. It is raised only when the work has ended,
@@ -92,7 +89,7 @@ class LoopThread:
                     self._begin(_end([work])).result()
             raise
 
-    def _begin(self, work: Coroutine[Any, Any, T]) -> Future[T]:
+    def _begin[T](self, work: Coroutine[Any, Any, T]) -> Future[T]:
         try:
             if threading.current_thread() is self._thread:
                 raise RuntimeError(
@@ -112,7 +109,7 @@ class LoopThread:
         with contextlib.suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(work)
 
-    def iterate(self, items: AsyncGenerator[T, None]) -> Iterator[T]:
+    def iterate[T](self, items: AsyncGenerator[T]) -> Iterator[T]:
         """Yield the items. Each is requested only when the caller wants it."""
         self._items.add(items)  # otherwise they might be collected together with the code that ends them here
         try:
@@ -124,7 +121,7 @@ class LoopThread:
             if not self.closed:  # `close` has ended the items too
                 self.post(lambda: self._loop.create_task(self._close_items(items)))
 
-    async def _close_items(self, items: AsyncGenerator[Any, None]) -> None:
+    async def _close_items(self, items: AsyncGenerator[Any]) -> None:
         try:
             await items.aclose()
         finally:
@@ -163,7 +160,7 @@ class LoopThread:
         return None
 
 
-async def _next(items: AsyncGenerator[T, None]) -> tuple[T] | None:
+async def _next[T](items: AsyncGenerator[T]) -> tuple[T] | None:
     try:
         return (await anext(items),)
     except StopAsyncIteration:
@@ -182,7 +179,7 @@ async def _end(works: Collection[Coroutine[Any, Any, Any]]) -> None:
 
 async def _finish(
     works: Collection[Coroutine[Any, Any, Any]],
-    left: Collection[AsyncGenerator[Any, None]],
+    left: Collection[AsyncGenerator[Any]],
     last: Callable[[], Coroutine[Any, Any, None]] | None,
 ) -> None:
     """End everything in this loop, also the async generators that were `left` half-way."""

@@ -9,13 +9,13 @@ import atexit
 import os
 import threading
 from collections.abc import Callable, Coroutine, Hashable
-from typing import Any, TypeAlias
+from typing import Any
 
 from idunno.client import api
 from idunno.client.connection.address import Address, reconnect
 from idunno.client.loop import LoopThread
 
-Connection: TypeAlias = tuple[LoopThread, api.Cluster]
+type Connection = tuple[LoopThread, api.Cluster]
 
 _open: dict[Hashable, Connection] = {}
 _lock = threading.Lock()

@@ -13,7 +13,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Mapping, Sequence
 from functools import update_wrapper
 from pathlib import Path
-from typing import Any, Concatenate, Final, Generic, Literal, ParamSpec, TypeVar
+from typing import Any, Concatenate, Final, Literal
 
 from idunno.base.errors import InvalidArgument
 from idunno.client import api, shared
@@ -27,15 +27,11 @@ from idunno.client.loop import LoopThread
 from idunno.client.serving.failures import FinishedJob
 from idunno.features.notebook.client import with_callers_settings
 
-P = ParamSpec("P")
-T = TypeVar("T")
-Original = TypeVar("Original", covariant=True)
-
 _AWAITED: Final = re.compile(r"\(await ([\w.]+\([^()]*\))\)")
 """Matches `(await cluster.status())` in an example."""
 
 
-class _Mirror(ABC, Generic[Original]):
+class _Mirror[Original](ABC):
     """An object of api.py, and the thread in which it works."""
 
     @property
@@ -47,7 +43,7 @@ class _Mirror(ABC, Generic[Original]):
     def _original(self) -> Original: ...
 
 
-def _waits(
+def _waits[Original, **P, T](
     method: Callable[Concatenate[Original, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[_Mirror[Original], P], T]:
     """The method that runs `method` and waits for its result."""
@@ -58,7 +54,7 @@ def _waits(
     return _described(call, method)
 
 
-def _submits(
+def _submits[**P](
     method: Callable[Concatenate[api.Cluster, P], Coroutine[Any, Any, api.Job]],
 ) -> Callable[Concatenate[Cluster, P], Job]:
     """The same for a method that begins a job."""
@@ -71,7 +67,7 @@ def _submits(
     return _described(call, method)
 
 
-def _finishes(
+def _finishes[Original, **P](
     method: Callable[Concatenate[Original, P], Coroutine[Any, Any, FinishedJob]],
     results: Callable[[Any, str], Iterator[dict[str, Any]]],
 ) -> Callable[Concatenate[_Mirror[Original], P], FinishedJob]:
@@ -84,9 +80,9 @@ def _finishes(
     return _described(call, method)
 
 
-def _iterates(
-    method: Callable[Concatenate[Original, P], AsyncGenerator[T, None]],
-    in_batches: Callable[Concatenate[Original, P], AsyncGenerator[list[T], None]] | None = None,
+def _iterates[Original, **P, T](
+    method: Callable[Concatenate[Original, P], AsyncGenerator[T]],
+    in_batches: Callable[Concatenate[Original, P], AsyncGenerator[list[T]]] | None = None,
 ) -> Callable[Concatenate[_Mirror[Original], P], Iterator[T]]:
     """The method that yields the items of `method`. They are fetched `in_batches`, because each
     fetch costs a switch between the threads."""
@@ -103,7 +99,7 @@ def _iterates(
     return _described(call, method)
 
 
-def _described(call: Callable[P, T], method: Callable[..., object]) -> Callable[P, T]:
+def _described[**P, T](call: Callable[P, T], method: Callable[..., object]) -> Callable[P, T]:
     """Give `call` the name, arguments and docstring of `method`, without `await` in examples."""
     update_wrapper(call, method)
     text = _AWAITED.sub(r"\1", method.__doc__ or "")

@@ -9,7 +9,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeAlias
+from typing import Any
 
 from idunno.base.errors import DiskFailed, NotFound
 from idunno.base.ids import Index, NodeId, Term
@@ -20,7 +20,7 @@ from idunno.consensus.storage.log import Log
 
 log = logging.getLogger("idunno.consensus")
 
-_What: TypeAlias = tuple[Term, Index, Index, Index, int]
+type _What = tuple[Term, Index, Index, Index, int]
 
 
 class Feeder:
@@ -54,7 +54,7 @@ class Feeder:
         self._spawn(self._read_and_send(order.to), f"raft entries for {order.to}")
 
     def _send_append(self, order: SendEntries, payloads: list[bytes]) -> None:
-        entries = tuple(map(Entry, self._core.terms.each(order.first, order.last), payloads))
+        entries = tuple(map(Entry, self._core.terms.each(order.first, order.last), payloads, strict=False))
         self._made = Append(order.term, Index(order.first - 1), order.prev_term, order.commit, order.round, entries)
         self._made_of = _what(order)
         self._send(order.to, self._made)

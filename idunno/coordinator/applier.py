@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable
-from typing import TypeAlias, get_args
+from typing import get_args
 
 from idunno.base.errors import Incompatible
 from idunno.base.ids import Index
@@ -25,7 +25,7 @@ from idunno.coordinator.state_machine.schema.effects import (
 
 log = logging.getLogger("idunno.coordinator")
 
-Subscriber: TypeAlias = Callable[[Index, Effect], None]
+type Subscriber = Callable[[Index, Effect], None]
 
 
 class Applier:

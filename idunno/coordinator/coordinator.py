@@ -45,7 +45,7 @@ from idunno.coordinator.state_machine.schema.length_limits import check_lengths
 from idunno.coordinator.state_machine.schema.names import is_task_output
 from idunno.coordinator.state_machine.schema.results import convert
 from idunno.wire.attempts import Attempts
-from idunno.wire.calls import A, Actor, Call, Method, Peers, Q, left_s
+from idunno.wire.calls import Actor, Call, Method, Peers, left_s
 
 PAUSE_MAX_S: Final = 0.5
 """The longest pause between attempts at a leader that does not respond. It ends as soon as another
@@ -145,7 +145,7 @@ class Coordinator:
             )
         try:
             self._check_rights(command, actor)
-        except (PermissionDenied, Conflict):
+        except PermissionDenied, Conflict:
             # This leader may be new, and its state machine may lag. Catch up before refusing, so
             # that the refusal is certainly right.
             end_s = _now_s() + timeout_s
@@ -206,7 +206,7 @@ class Coordinator:
 
     # -- finding the leader ------------------------------------------------------------------------
 
-    def ask_leader(
+    def ask_leader[Q: msgspec.Struct, A: msgspec.Struct](
         self,
         method: Method[Q, A],
         request: Q,
@@ -229,7 +229,7 @@ class Coordinator:
 
         return self._at_leader(method.name, here, there, timeout_s=timeout_s, again=again, changes=method.changes)
 
-    async def respond_at_leader(
+    async def respond_at_leader[Q: msgspec.Struct, A: msgspec.Struct](
         self, method: Method[Q, A], call: Call[Q], here: Callable[[float], Awaitable[A]], request: Q | None = None
     ) -> A:
         """For a handler: have the leader respond with `here`, on behalf of the same actor. Use this
@@ -245,7 +245,7 @@ class Coordinator:
             method, request or call.request, here, timeout_s=left_s(call), actor=call.actor, again=True
         )
 
-    async def _at_leader(
+    async def _at_leader[A: msgspec.Struct](
         self,
         what: str,
         here: Callable[[float], Awaitable[A]],
@@ -287,7 +287,7 @@ class Coordinator:
             text = text.replace(node.node, node.name)
         raise DeadlineExceeded(text) if attempts.unsure else NoQuorum(f"{text}; {WHEN_LOST}")
 
-    async def _while_led_by(self, leader: NodeId, call: Awaitable[A]) -> A:
+    async def _while_led_by[A: msgspec.Struct](self, leader: NodeId, call: Awaitable[A]) -> A:
         """The call's response. Raises ConnectionLost as soon as another node is known to lead,
         because a frozen leader never responds."""
         # A change of leader ends this timeout. To wait for call and change in tasks of their own

@@ -18,7 +18,7 @@ import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, aclosing, nullcontext
 from itertools import chain
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from idunno.base.errors import Corrupt, DiskFailed, NotFound, Unavailable
 from idunno.base.ids import BlockId, NodeId
@@ -69,11 +69,8 @@ class Smalls(Protocol):
         ...
 
 
-T = TypeVar("T")
-
-
 class Offload(Protocol):
-    async def __call__(self, work: Callable[[], T], /) -> T: ...
+    async def __call__[T](self, work: Callable[[], T], /) -> T: ...
 
 
 log = logging.getLogger("idunno.coordinator")

@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
+import msgspec
+
 from idunno.base.ids import NodeId, Term
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import Command
-from idunno.wire.calls import A, Actor, Call, Method, Q
+from idunno.wire.calls import Actor, Call, Method
 
 
 class Leadership(Protocol):
@@ -44,7 +46,7 @@ class Coordination(Log, Protocol):
 
 
 class Cluster(Log, Protocol):
-    async def ask_leader(
+    async def ask_leader[Q: msgspec.Struct, A: msgspec.Struct](
         self,
         method: Method[Q, A],
         request: Q,

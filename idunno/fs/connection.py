@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from idunno.base.errors import IdunnoError
 from idunno.base.ids import LOGIN_PREFIX, LOGIN_VARIABLE
@@ -16,8 +16,6 @@ from idunno.client import shared
 from idunno.client.api import Cluster, connect_async
 from idunno.client.loop import LoopThread
 from idunno.fs.errors import os_error
-
-T = TypeVar("T")
 
 opener: Callable[..., Coroutine[Any, Any, Cluster]] = connect_async
 """The function that connects to a cluster; tests replace it."""
@@ -35,7 +33,7 @@ class Connection:
         """Whether the connection is open and belongs to this process."""
         return not self._thread.closed
 
-    def run(self, path: str, work: Coroutine[Any, Any, T], *, create: bool = False) -> T:
+    def run[T](self, path: str, work: Coroutine[Any, Any, T], *, create: bool = False) -> T:
         """Run `work` in the connection's loop and wait. Raises OSError about `path` (errors.py)."""
         try:
             return self._thread.run(work)

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import inspect
 import sys
-from typing import Final, TypeAlias
+from typing import Final
 
-Failure: TypeAlias = tuple[int, BaseException]
+type Failure = tuple[int, BaseException]
 """The call of `__exit__` (the id of its frame), and the exception that it got."""
 
 _EXITS: Final = ("__exit__", "__aexit__")

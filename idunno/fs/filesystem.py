@@ -19,7 +19,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import IO, Any, TypeVar
+from typing import IO, Any
 
 from fsspec.callbacks import DEFAULT_CALLBACK, Callback
 from fsspec.compression import compr
@@ -41,8 +41,6 @@ from idunno.fs.streams import Reader
 from idunno.fs.transaction import EndingTransaction
 from idunno.sdfs.client.file_client import FileClient, source_of
 from idunno.sdfs.core.api import FileInfo
-
-T = TypeVar("T")
 
 
 class IdunnoFileSystem(LiteralNames):
@@ -434,7 +432,7 @@ class IdunnoFileSystem(LiteralNames):
 
     # ----------------------------------------------------------------------------------------------
 
-    def _call(self, path: str, work: Callable[[FileClient], Coroutine[Any, Any, T]], *, create: bool = False) -> T:
+    def _call[T](self, path: str, work: Callable[[FileClient], Coroutine[Any, Any, T]], *, create: bool = False) -> T:
         found = self.connection()
         return found.run(path, work(found.cluster.file_client.within(self.request_s)), create=create)
 

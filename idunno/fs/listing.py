@@ -8,12 +8,12 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from idunno.sdfs.client.file_client import FileClient
 from idunno.sdfs.core.api import FileInfo, ListRow, VersionRow
 
-Info: TypeAlias = dict[str, Any]
+type Info = dict[str, Any]
 """An entry as fsspec describes it: name, size in bytes and type.
 
 A file also has its version, and created = mtime, in seconds since 1970.

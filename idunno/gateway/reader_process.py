@@ -66,7 +66,7 @@ class ReaderProcess:
                 result, data = msgspec.json.decode(packet.head, type=_ReadResult), bytes(packet.data)
         except TimeoutError:
             raise Exhausted(f"the request was not read within {DEADLINE_S:g} s: {HINT}") from None
-        except (Ended, OSError):
+        except Ended, OSError:
             raise Exhausted(f"the process that reads large requests has ended or does not start: {HINT}") from None
         if result.error is not None:
             raise from_code(*result.error)

@@ -138,7 +138,7 @@ class Filter:
         passes."""
         try:
             fields = _FIELDS.decode(line)
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
             return False
         # Strings such as "2026-01-01T12:00:00.123" sort as their times do.
         time = fields.time.removesuffix("Z")
@@ -155,7 +155,7 @@ def time_of(line: bytes) -> str:
     """The time of a line of a node's log; "" if it has none."""
     try:
         return _FIELDS.decode(line).time
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
         return ""
 
 

@@ -14,6 +14,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
+import msgspec
+
 from idunno.base.errors import IdunnoError, NotFound
 from idunno.base.ids import NodeId
 from idunno.grep.messages import (
@@ -30,7 +32,7 @@ from idunno.grep.messages import (
     SearchCopy,
 )
 from idunno.membership.core.messages import MemberView
-from idunno.wire.calls import Method, Peers, Q
+from idunno.wire.calls import Method, Peers
 from idunno.wire.fan_out import ask_all
 
 AT_ONCE_MAX: Final = 32
@@ -166,7 +168,7 @@ class ClusterSearch:
         return list({copy.node: (holder, copy) for holder, copy in found}.values())
 
 
-async def _search_peer(
+async def _search_peer[Q: msgspec.Struct](
     peers: Peers, node: NodeId, method: Method[Q, NodeResult], request: Q, timeout_s: float, emit: Emit
 ) -> NodeResult:
     async with peers.to(node).open(method, request, timeout_s=timeout_s) as stream:

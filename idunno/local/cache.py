@@ -10,7 +10,7 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import IO, Final, TypeAlias
+from typing import IO, Final
 
 import msgspec
 
@@ -25,7 +25,7 @@ ENTRIES_MAX: Final = 4_096
 """Four models with as many files as one may have."""
 PREFIX: Final = "file-"
 
-Fetch: TypeAlias = Callable[[PinnedFile, IO[bytes]], None]
+type Fetch = Callable[[PinnedFile, IO[bytes]], None]
 
 
 def copy(file: PinnedFile, target: Path, fetch: Fetch) -> None:

@@ -105,7 +105,7 @@ class _Child:
             self.end()
             how = f"set {setting} = SECONDS in the model's model.toml to allow up to {TIMEOUT_MAX_S:g} s"
             raise DeadlineExceeded(f"the model took more than {timeout_s:g} s: {how}") from None
-        except (EOFError, OSError):
+        except EOFError, OSError:
             with suppress(subprocess.TimeoutExpired):  # then it is killed
                 self._process.wait(EXIT_S)
             self.end()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 import struct
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -53,7 +53,7 @@ class Failed(msgspec.Struct, frozen=True, tag=True):
     bad_row: tuple[int, str] | None
 
 
-Message: TypeAlias = Load | Loaded | Run | RunResult | Working | Failed
+type Message = Load | Loaded | Run | RunResult | Working | Failed
 _DECODER: Final[msgspec.msgpack.Decoder[Message]] = msgspec.msgpack.Decoder(Message)
 
 

@@ -7,7 +7,7 @@ import sys
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 from idunno.base.errors import ModelFailed
 from idunno.features.secrets.runner import variables_of
@@ -24,7 +24,7 @@ BOOSTERS: Final = frozenset(("xgboost", "lightgbm", "catboost"))
 ON_ONNXRUNTIME: Final = frozenset(("onnx", "encoder"))
 NO_TELEMETRY: Final = "ORT_DISABLE_TELEMETRY"
 
-Placed: TypeAlias = InProcess | InChild
+type Placed = InProcess | InChild
 
 
 def place(kind: str, folder: Path, signature: Signature | None) -> Placed:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from idunno.base.errors import DecodeError, IdunnoError
 from idunno.base.ids import NodeId
@@ -25,9 +25,9 @@ EXCHANGE_S: Final = 5.0
 """Two lists of 2,000 members are 250 KB. They take a fraction of a second, unless the network is
 nearly blocked."""
 
-TcpProbe: TypeAlias = Callable[[NodeId], Awaitable[bool]]
+type TcpProbe = Callable[[NodeId], Awaitable[bool]]
 """Whether the member responds over TCP at all."""
-ExchangeBytes: TypeAlias = Callable[[NodeId, bytes], Awaitable[bytes]]
+type ExchangeBytes = Callable[[NodeId, bytes], Awaitable[bytes]]
 """Passes our list to the member's `Membership.exchanged`, and returns what that returned."""
 
 

@@ -49,7 +49,7 @@ def is_foreign(host: str) -> bool:
     """Whether `host` resolves, but to no address of this machine. It blocks to look up a name."""
     try:
         found = socket.getaddrinfo(host, 0, type=socket.SOCK_DGRAM)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return False
     for family, kind, _, _, address in found:
         try:

@@ -6,6 +6,8 @@ import asyncio
 import logging
 from typing import Final
 
+import msgspec
+
 from idunno.base.disk import Buffer
 from idunno.base.errors import IdunnoError, Unavailable
 from idunno.base.ids import Index
@@ -95,7 +97,7 @@ from idunno.sdfs.service import FileService
 from idunno.sdfs.small.fetch import SmallCopies
 from idunno.sdfs.small.store import SmallStore
 from idunno.sdfs.store.blocks import BlockStore
-from idunno.wire.calls import A, Actor, Call, Caller, Empty, Method, Peer, Q, Role
+from idunno.wire.calls import Actor, Call, Caller, Empty, Method, Peer, Role
 from idunno.wire.loopback import LocalCaller
 from idunno.wire.peers import PeerPool
 from idunno.wire.sealed_datagrams import Opener, Sealer
@@ -496,7 +498,9 @@ class Parts:
             reachable = {view.node for view in self.membership.view() if view.state in ("active", "suspicious")}
             self.serving.judge_readiness(reachable, is_quarantined=bool(self.applier.refused))
 
-    async def _call_scheduler(self, method: Method[Q, A], request: Q, body: Buffer = b"", *, timeout_s: float) -> A:
+    async def _call_scheduler[Q: msgspec.Struct, A: msgspec.Struct](
+        self, method: Method[Q, A], request: Q, body: Buffer = b"", *, timeout_s: float
+    ) -> A:
         leader = self.driver.leader
         if not self._may_work:
             raise Unavailable("this node has not caught up with the cluster yet")

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Coroutine
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from idunno.base.errors import Conflict, Unavailable
 from idunno.base.garbage import lasting
 
-T = TypeVar("T")
 
-
-def run_async(work: Coroutine[Any, Any, T]) -> T:
+def run_async[T](work: Coroutine[Any, Any, T]) -> T:
     """Run `work` on uvloop if it is installed, otherwise on asyncio's own loop."""
     import asyncio  # not at the top: it is a fifth of what `run` loads, with garbage collection off
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
 
@@ -74,14 +74,8 @@ class Peer:
     is_gateway: bool = False  # the node's gateway, which acts for a caller over HTTP
 
 
-Q = TypeVar("Q", bound=msgspec.Struct)
-A = TypeVar("A", bound=msgspec.Struct)
-Q_co = TypeVar("Q_co", bound=msgspec.Struct, covariant=True)
-A_co = TypeVar("A_co", bound=msgspec.Struct, covariant=True)
-
-
 @dataclass(frozen=True, slots=True)
-class Method(Generic[Q, A]):
+class Method[Q: msgspec.Struct, A: msgspec.Struct]:
     """A remote method: its name on the wire ("file.begin"), its message types, and the least role
     that may call it."""
 
@@ -121,18 +115,18 @@ class Item:
 
 
 @dataclass(frozen=True, slots=True)
-class Reply(Generic[A]):
+class Reply[A: msgspec.Struct]:
     """A response with a body. A handler without a body returns the response itself."""
 
     response: A
     body: Buffer = b""
 
 
-class Call(Protocol[Q_co]):
+class Call[Q: msgspec.Struct](Protocol):
     """One request, as its handler sees it."""
 
     @property
-    def request(self) -> Q_co: ...
+    def request(self) -> Q: ...
     @property
     def body(self) -> bytes | memoryview: ...
     @property
@@ -162,12 +156,12 @@ class Call(Protocol[Q_co]):
         ...
 
 
-Handler = Callable[[Call[Q]], Awaitable["A | Reply[A]"]]
-Listener = Callable[[Peer, Q], None]
+type Handler[Q: msgspec.Struct, A: msgspec.Struct] = Callable[[Call[Q]], Awaitable[A | Reply[A]]]
+type Listener[Q: msgspec.Struct] = Callable[[Peer, Q], None]
 """Gets a notification in the same turn of the loop in which it arrives, so it must not block."""
 
 
-class Stream(Protocol[A_co]):
+class Stream[A: msgspec.Struct](Protocol):
     """A call with items both ways. Use it as `async with`. Leaving without `answer()` cancels the
     call at the other end."""
 
@@ -181,7 +175,7 @@ class Stream(Protocol[A_co]):
         """The next item from the other side; None after its end. Raises what the handler raised."""
         ...
 
-    async def response(self) -> A_co:
+    async def response(self) -> A:
         """The handler's response. Items that were not received yet are dropped. Raises what the
         handler raised."""
         ...
@@ -191,12 +185,12 @@ class Stream(Protocol[A_co]):
         It may also enclose the opening of the stream."""
         ...
 
-    async def __aenter__(self) -> Stream[A_co]: ...
+    async def __aenter__(self) -> Stream[A]: ...
 
     async def __aexit__(self, *about: object) -> None: ...
 
 
-async def receive_all(stream: Stream[A]) -> bytearray:
+async def receive_all[A: msgspec.Struct](stream: Stream[A]) -> bytearray:
     """The bodies of all items, joined, once the call has ended. Raises what the handler raised."""
     content = bytearray()
     while (item := await stream.receive()) is not None:
@@ -208,20 +202,22 @@ async def receive_all(stream: Stream[A]) -> bytearray:
 class Caller(Protocol):
     """A destination for requests: a node by its id (reconnecting as needed), or one connection."""
 
-    async def call(
+    async def call[Q: msgspec.Struct, A: msgspec.Struct](
         self, method: Method[Q, A], request: Q, *, timeout_s: float, body: Buffer = b"", actor: Actor | None = None
     ) -> A:
         """Send and wait. Raises what the handler raised, Unavailable (not sent), ConnectionLost,
         DeadlineExceeded."""
         ...
 
-    async def call_with_body(
+    async def call_with_body[Q: msgspec.Struct, A: msgspec.Struct](
         self, method: Method[Q, A], request: Q, *, timeout_s: float, body: Buffer = b"", actor: Actor | None = None
     ) -> tuple[A, bytes]: ...
 
-    def open(self, method: Method[Q, A], request: Q, *, timeout_s: float, actor: Actor | None = None) -> Stream[A]: ...
+    def open[Q: msgspec.Struct, A: msgspec.Struct](
+        self, method: Method[Q, A], request: Q, *, timeout_s: float, actor: Actor | None = None
+    ) -> Stream[A]: ...
 
-    def notify(self, method: Method[Q, Empty], request: Q | msgspec.Raw, body: Buffer = b"") -> bool:
+    def notify[Q: msgspec.Struct](self, method: Method[Q, Empty], request: Q | msgspec.Raw, body: Buffer = b"") -> bool:
         """Send without a response, now or never. Returns False if there is no connection yet (one
         is begun) or it is full. A large one that is still on its way is not sent a second time.
 
@@ -247,13 +243,13 @@ class Peers(Protocol):
 class Registrar(Protocol):
     """Where a part registers its handlers (the node's RPC server)."""
 
-    def register(self, method: Method[Q, A], handler: Handler[Q, A]) -> None: ...
+    def register[Q: msgspec.Struct, A: msgspec.Struct](self, method: Method[Q, A], handler: Handler[Q, A]) -> None: ...
 
 
 class Switchboard(Registrar, Protocol):
     """A registrar that also takes listeners."""
 
-    def listen(self, method: Method[Q, Empty], listener: Listener[Q]) -> None:
+    def listen[Q: msgspec.Struct](self, method: Method[Q, Empty], listener: Listener[Q]) -> None:
         """For a method that is only notified, and often. It costs no task and no deadline, only a
         decoded message."""
         ...

@@ -168,7 +168,7 @@ def is_key_of(cert_pem: bytes, key_pem: bytes) -> bool:
 
     try:
         key = serialization.load_pem_private_key(key_pem, None)
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         return False
     return key.public_key() == x509.load_pem_x509_certificate(cert_pem).public_key()
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Final, Generic
+from typing import Final
 
 import msgspec
 
@@ -24,7 +24,7 @@ from idunno.base.errors import (
     Unavailable,
     Unconfirmed,
 )
-from idunno.wire.calls import BODY_BYTES_ASSUMED, BODY_BYTES_MAX, A, Actor, Empty, Item, Method, Q, Stream
+from idunno.wire.calls import BODY_BYTES_ASSUMED, BODY_BYTES_MAX, Actor, Empty, Item, Method, Stream
 from idunno.wire.codec import DEADLINE_MS_MAX, Greeting, decode, decode_error, encode, encode_request
 from idunno.wire.connection import Link
 from idunno.wire.deadlines import Deadlines
@@ -105,22 +105,24 @@ class Connection:
 
     # -- calls.Caller ------------------------------------------------------------------------------
 
-    async def call(
+    async def call[Q: msgspec.Struct, A: msgspec.Struct](
         self, method: Method[Q, A], request: Q, *, timeout_s: float, body: Buffer = b"", actor: Actor | None = None
     ) -> A:
         frame = await self._exchange(method, request, timeout_s, body, actor)
         return self.read_response(method, frame)
 
-    async def call_with_body(
+    async def call_with_body[Q: msgspec.Struct, A: msgspec.Struct](
         self, method: Method[Q, A], request: Q, *, timeout_s: float, body: Buffer = b"", actor: Actor | None = None
     ) -> tuple[A, bytes]:
         frame = await self._exchange(method, request, timeout_s, body, actor)
         return self.read_response(method, frame), bytes(frame.body)
 
-    def open(self, method: Method[Q, A], request: Q, *, timeout_s: float, actor: Actor | None = None) -> Stream[A]:
+    def open[Q: msgspec.Struct, A: msgspec.Struct](
+        self, method: Method[Q, A], request: Q, *, timeout_s: float, actor: Actor | None = None
+    ) -> Stream[A]:
         return ClientStream(self._connected, method, request, timeout_s, actor)
 
-    def notify(self, method: Method[Q, Empty], request: Q | msgspec.Raw, body: Buffer = b"") -> bool:
+    def notify[Q: msgspec.Struct](self, method: Method[Q, Empty], request: Q | msgspec.Raw, body: Buffer = b"") -> bool:
         link = self._link
         if link is None or self.closed or link.buffered() > NOTIFY_BYTES_MAX:
             return False
@@ -240,7 +242,7 @@ class Connection:
         self._deadlines.added(pending.deadline)
         link.send(Kind.REQUEST, number, header, content)
 
-    def read_response(self, method: Method[Q, A], frame: Frame) -> A:
+    def read_response[Q: msgspec.Struct, A: msgspec.Struct](self, method: Method[Q, A], frame: Frame) -> A:
         """Raises Unconfirmed for a response that cannot be read, because the request was carried
         out all the same."""
         try:
@@ -278,7 +280,7 @@ class Connection:
 
     # ----------------------------------------------------------------------------------------------
 
-    async def _exchange(
+    async def _exchange[Q: msgspec.Struct, A: msgspec.Struct](
         self, method: Method[Q, A], request: Q, timeout_s: float, body: Buffer, actor: Actor | None
     ) -> Frame:
         pending = _Unary(method.name, self.loop.time() + timeout_s, self.loop.create_future())
@@ -320,13 +322,13 @@ class Connection:
             self.send(pending, Kind.CREDIT, encode(cost(frame.header, frame.body)))
 
 
-class ClientStream(_Pending, Generic[A]):
+class ClientStream[A: msgspec.Struct](_Pending):
     """calls.Stream over a connection. `async with` connects, and starts its timeout."""
 
     is_stream = True
     _connection: Connection
 
-    def __init__(
+    def __init__[Q: msgspec.Struct](
         self, connect: Connect, method: Method[Q, A], request: Q, timeout_s: float, actor: Actor | None
     ) -> None:
         super().__init__(method.name, 0.0)  # the deadline is set when the stream is entered

@@ -5,15 +5,13 @@
 #         be ignored (log, snapshots) never comes through here.
 from __future__ import annotations
 
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final
 
 import msgspec
 
 from idunno.base.errors import DecodeError, IdunnoError, from_code
 from idunno.wire.calls import BODY_BYTES_ASSUMED, BODY_BYTES_MAX, Role
 from idunno.wire.frames import VERSION
-
-T = TypeVar("T")
 
 DEADLINE_MS_MAX: Final = 7 * 24 * 3600 * 1000
 """The longest time that a call may be in progress: a week. That is longer than any long poll or
@@ -68,7 +66,7 @@ def encode(message: object) -> bytes:
     return _encoder.encode(message)
 
 
-def decode(data: bytes | memoryview | msgspec.Raw, kind: type[T]) -> T:
+def decode[T](data: bytes | memoryview | msgspec.Raw, kind: type[T]) -> T:
     """The message of type `kind` in `data`. Raises DecodeError for anything else."""
     decoder = _decoders.get(kind)
     if decoder is None:

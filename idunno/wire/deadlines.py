@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable, Mapping
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 
 class Timed(Protocol):
@@ -22,10 +22,7 @@ class Timed(Protocol):
         ...
 
 
-T = TypeVar("T", bound=Timed)
-
-
-class Deadlines(Generic[T]):
+class Deadlines[T: Timed]:
     """Calls `late` for each of `calls` whose deadline is over. A call that is still among them
     later may be reported again."""
 

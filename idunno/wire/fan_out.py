@@ -13,15 +13,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import nullcontext
-from typing import TypeVar
 
 from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
 
-A = TypeVar("A")
 
-
-async def ask_all(
+async def ask_all[A](
     nodes: Iterable[NodeId], ask: Callable[[NodeId], Awaitable[A]], *, at_once: int | None = None
 ) -> tuple[dict[NodeId, A], dict[NodeId, IdunnoError]]:
     """The responses and the errors, each in the order of `nodes`. `ask` sets the timeout."""

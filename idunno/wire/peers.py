@@ -28,7 +28,7 @@ from idunno.base.disk import Buffer
 from idunno.base.errors import IdunnoError, Unauthenticated, Unavailable
 from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
-from idunno.wire.calls import A, Actor, Caller, Empty, Lane, Method, Q, Stream
+from idunno.wire.calls import Actor, Caller, Empty, Lane, Method, Stream
 from idunno.wire.client_session import ClientStream, Connection
 from idunno.wire.connection import mtu_probing_s
 from idunno.wire.rpc import connect_tcp
@@ -311,22 +311,24 @@ class _PeerCaller:
     def __init__(self, pool: PeerPool, node: NodeId, lane: Lane) -> None:
         self._pool, self._node, self._lane = pool, node, lane
 
-    async def call(
+    async def call[Q: msgspec.Struct, A: msgspec.Struct](
         self, method: Method[Q, A], request: Q, *, timeout_s: float, body: Buffer = b"", actor: Actor | None = None
     ) -> A:
         connection, left_s = await self.connected(timeout_s)
         return await connection.call(method, request, timeout_s=left_s, body=body, actor=actor)
 
-    async def call_with_body(
+    async def call_with_body[Q: msgspec.Struct, A: msgspec.Struct](
         self, method: Method[Q, A], request: Q, *, timeout_s: float, body: Buffer = b"", actor: Actor | None = None
     ) -> tuple[A, bytes]:
         connection, left_s = await self.connected(timeout_s)
         return await connection.call_with_body(method, request, timeout_s=left_s, body=body, actor=actor)
 
-    def open(self, method: Method[Q, A], request: Q, *, timeout_s: float, actor: Actor | None = None) -> Stream[A]:
+    def open[Q: msgspec.Struct, A: msgspec.Struct](
+        self, method: Method[Q, A], request: Q, *, timeout_s: float, actor: Actor | None = None
+    ) -> Stream[A]:
         return ClientStream(self.connected, method, request, timeout_s, actor)
 
-    def notify(self, method: Method[Q, Empty], request: Q | msgspec.Raw, body: Buffer = b"") -> bool:
+    def notify[Q: msgspec.Struct](self, method: Method[Q, Empty], request: Q | msgspec.Raw, body: Buffer = b"") -> bool:
         try:
             line = self._pool.line(self._node, self._lane)
         except Unavailable:

@@ -24,6 +24,8 @@ from functools import partial
 from ssl import SSLContext
 from typing import TYPE_CHECKING, Any, Final, Literal
 
+import msgspec
+
 from idunno.base.errors import (
     WHEN_NO_PORT,
     ConnectionLost,
@@ -34,19 +36,7 @@ from idunno.base.errors import (
     Unavailable,
 )
 from idunno.base.os_errors import reason
-from idunno.wire.calls import (
-    BODY_BYTES_MAX,
-    HEADER_BYTES_MAX,
-    A,
-    Actor,
-    Empty,
-    Handler,
-    Listener,
-    Method,
-    Peer,
-    Q,
-    Role,
-)
+from idunno.wire.calls import BODY_BYTES_MAX, HEADER_BYTES_MAX, Actor, Empty, Handler, Listener, Method, Peer, Role
 from idunno.wire.codec import Greeting, encode
 from idunno.wire.connection import CLOSE_S, Link, Wire
 from idunno.wire.frames import Frame, FrameDecoder, Kind
@@ -104,11 +94,11 @@ class Server:
         self._shared_ports: list[SharedPort] = []
         self._unix_paths: list[str] = []
 
-    def register(self, method: Method[Q, A], handler: Handler[Q, A]) -> None:
+    def register[Q: msgspec.Struct, A: msgspec.Struct](self, method: Method[Q, A], handler: Handler[Q, A]) -> None:
         assert method.name not in self._dispatch.handlers, f"two handlers for {method.name}"
         self._dispatch.handlers[method.name] = (method, handler)
 
-    def listen(self, method: Method[Q, Empty], listener: Listener[Q]) -> None:
+    def listen[Q: msgspec.Struct](self, method: Method[Q, Empty], listener: Listener[Q]) -> None:
         """For a method that is only notified, and often. It costs no task and no deadline, only a
         decoded message."""
         assert method.name not in self._dispatch.listeners, f"two listeners for {method.name}"

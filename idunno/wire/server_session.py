@@ -13,7 +13,9 @@ import asyncio
 import logging
 import secrets
 from dataclasses import dataclass, field
-from typing import Any, Final, Generic
+from typing import Any, Final
+
+import msgspec
 
 from idunno.base.disk import Buffer
 from idunno.base.errors import (
@@ -29,7 +31,7 @@ from idunno.base.errors import (
     Unavailable,
 )
 from idunno.base.version import REPLACED, is_replaced
-from idunno.wire.calls import BODY_BYTES_ASSUMED, Actor, Empty, Handler, Item, Listener, Method, Peer, Q_co, Reply, Role
+from idunno.wire.calls import BODY_BYTES_ASSUMED, Actor, Empty, Handler, Item, Listener, Method, Peer, Reply, Role
 from idunno.wire.codec import Greeting, RequestHead, decode, encode, encode_error
 from idunno.wire.connection import Link
 from idunno.wire.deadlines import Deadlines
@@ -65,13 +67,13 @@ class Dispatch:
 
 
 @dataclass(slots=True, eq=False)
-class ServerCall(Generic[Q_co]):
+class ServerCall[Q: msgspec.Struct]:
     """calls.Call: one request, as its handler sees it."""
 
     session: Serving
     number: int
     method: Method[Any, Any]
-    request: Q_co
+    request: Q
     body: bytes | memoryview
     peer: Peer
     actor: Actor

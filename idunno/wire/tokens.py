@@ -61,7 +61,7 @@ def parse_token(text: str) -> ParsedToken:
         )
     try:
         content = base64.b32decode(plain.removeprefix(PREFIX).encode("ascii"), casefold=True)
-    except (binascii.Error, UnicodeEncodeError):
+    except binascii.Error, UnicodeEncodeError:
         content = b""
     if len(content) != _BYTES or _checksum(content[:-_CHECK_BYTES]) != content[-_CHECK_BYTES:]:
         raise InvalidArgument("the token is mistyped or incomplete: copy it again, all 127 characters")

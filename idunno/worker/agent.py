@@ -26,7 +26,7 @@ import random
 from collections import deque
 from collections.abc import Callable, Container, Sequence
 from itertools import takewhile
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 import msgspec
 
@@ -118,13 +118,11 @@ TEMPORARY: Final = "tmp"
 UNLIMITED: Final = 1 << 62
 """The memory limit in bytes when none is configured."""
 
-Q = TypeVar("Q", bound=msgspec.Struct)
-A = TypeVar("A", bound=msgspec.Struct)
-H = TypeVar("H", bound=ModelHost)
-
 
 class CallScheduler(Protocol):
-    async def __call__(self, method: Method[Q, A], request: Q, body: Buffer = b"", *, timeout_s: float) -> A:
+    async def __call__[Q: msgspec.Struct, A: msgspec.Struct](
+        self, method: Method[Q, A], request: Q, body: Buffer = b"", *, timeout_s: float
+    ) -> A:
         """Call the current leader. Raises Unavailable or NotLeader when there is none, and what the
         handler raised."""
         ...
@@ -493,7 +491,7 @@ class Agent:
                 if not (assignment.is_reported and existing.is_serving):
                     self._report(existing)
 
-    def new_host(self, host_class: type[H], assignment: Assignment) -> H:
+    def new_host[H: ModelHost](self, host_class: type[H], assignment: Assignment) -> H:
         return host_class(
             assignment,
             self._cache,
@@ -574,7 +572,9 @@ class Agent:
 
     # -- calls to the scheduler --------------------------------------------------------------------
 
-    async def call_with_retries(self, method: Method[Q, A], request: Q, body: Buffer = b"") -> A:
+    async def call_with_retries[Q: msgspec.Struct, A: msgspec.Struct](
+        self, method: Method[Q, A], request: Q, body: Buffer = b""
+    ) -> A:
         """Repeat a call until it gets a response, across leader changes.
 
         The request must be idempotent. Raises only errors that a retry cannot fix.

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
-from typing import TypeAlias
 
 from idunno.base.errors import Exhausted, IdunnoError, NoRoom, NotReady
 from idunno.models.signature import Signature
@@ -21,7 +20,7 @@ from idunno.worker.processes.life_cycle import Process
 
 log = logging.getLogger("idunno.worker")
 
-Call: TypeAlias = Callable[[Runner, Signature | None], Awaitable[None]]
+type Call = Callable[[Runner, Signature | None], Awaitable[None]]
 
 
 class TrialHost(ModelHost):

@@ -22,7 +22,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from unittest.mock import patch
 
 from idunno.cli.common.running import run
@@ -34,8 +34,6 @@ from idunno.node.directory.holder import find_holder
 from idunno.node.directory.identity import BOOT_FILE, running_pid
 from idunno.sandbox.containers.podman import remove_all
 from tests.cluster import forks
-
-T = TypeVar("T")
 
 TOP = Path(__file__).parents[2]
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "idunno-tests")
@@ -100,7 +98,7 @@ def is_listening(port: int) -> bool:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
-def until(condition: Callable[[], T | None], what: str, *, timeout_s: float = 30.0) -> T:
+def until[T](condition: Callable[[], T | None], what: str, *, timeout_s: float = 30.0) -> T:
     """The first true value of `condition`, asked again and again until then."""
     began = time.monotonic()
     end = began + timeout_s

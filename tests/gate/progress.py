@@ -25,7 +25,7 @@ def fingerprint(top: Path, arguments: Sequence[str]) -> str | None:
     try:
         digest = hashlib.sha256(git("rev-parse", "HEAD") + git("diff", "--binary", "HEAD"))
         untracked = git("ls-files", "-z", "--others", "--exclude-standard").split(b"\0")
-    except (FileNotFoundError, subprocess.CalledProcessError):
+    except FileNotFoundError, subprocess.CalledProcessError:
         return None
     for name in untracked:
         if (path := top / os.fsdecode(name)).is_file():

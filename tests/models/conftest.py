@@ -2,7 +2,6 @@
 # libraries'.
 from __future__ import annotations
 
-import itertools
 import os
 import sys
 from collections.abc import Callable, Iterator
@@ -53,7 +52,7 @@ def compare(record_property: Callable[[str, object], None]):
     """Compare the values of each query. What was found stands below the tests."""
 
     def compared(what: str, ours: Any, theirs: Any) -> None:
-        difference = max(itertools.starmap(furthest, zip(ours, theirs, strict=True)))
+        difference = max(map(furthest, ours, theirs, strict=True))
         record_property(what, f"{len(ours)} queries, largest difference {difference:.1e}")
         assert difference < CLOSE
 

@@ -25,5 +25,5 @@ def update(compared):
 def with_version(library):
     try:
         return f"{library} {version(library)}"
-    except (PackageNotFoundError, ValueError):  # it is no package's name
+    except PackageNotFoundError, ValueError:  # it is no package's name
         return library

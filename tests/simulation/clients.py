@@ -15,7 +15,7 @@ import asyncio
 import random
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -53,7 +53,6 @@ from tests.simulation.machine import PORT, TLS, Machine, certificate_of
 if TYPE_CHECKING:
     from tests.simulation.world import World
 
-T = TypeVar("T")
 
 ADMIN: Final = "alice"
 FILES_A_CLIENT: Final = 6
@@ -133,7 +132,7 @@ class Client:
         endpoints = tuple(TcpEndpoint(machine.address, PORT, machine.name) for machine in nodes or world.machines)
         self._place = Place("the world", endpoints, "look at the story")
 
-    def inside(self, work: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Future[T]:
+    def inside[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Future[T]:
         """A future of the world's loop for what `work()` returns or raises."""
         answer: asyncio.Future[T] = self.world.loop.create_future()
 
@@ -420,5 +419,5 @@ async def _dial(endpoint: Endpoint, timeout_s: float) -> Link:
     return await connect_tcp(endpoint.host, endpoint.port, TLS, timeout_s=timeout_s)
 
 
-async def _inline(work: Callable[[], T], /) -> T:
+async def _inline[T](work: Callable[[], T], /) -> T:
     return work()

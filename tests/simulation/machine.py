@@ -14,7 +14,7 @@ from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
 
@@ -48,7 +48,6 @@ from tests.simulation.fakes.stores import Lake, SimExternal
 if TYPE_CHECKING:
     from tests.simulation.trace import Trace
 
-T = TypeVar("T")
 
 PORT: Final = 7400
 EPOCH_MS: Final = 1_700_000_000_000
@@ -321,7 +320,7 @@ class Machine:
         return GatewayChild(self._gateway)
 
 
-async def _offload(work: Callable[[], T], /) -> T:
+async def _offload[T](work: Callable[[], T], /) -> T:
     await asyncio.sleep(0.000_02)  # a thread takes it up
     return work()
 

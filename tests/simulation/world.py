@@ -13,7 +13,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from idunno.base.errors import IdunnoError
 from idunno.base.ids import Index, NodeId
@@ -45,8 +45,6 @@ from tests.simulation.machine import (
     refusal,
 )
 from tests.simulation.trace import Trace
-
-T = TypeVar("T")
 
 ADMIN: Final = "alice"
 _TOKEN: Final = "token-of-the-world"
@@ -95,7 +93,7 @@ class World:
 
     # -- running -----------------------------------------------------------------------------------
 
-    def run(self, story: Callable[[World], Coroutine[Any, Any, T]], *, limit_s: float = 600.0) -> T:
+    def run[T](self, story: Callable[[World], Coroutine[Any, Any, T]], *, limit_s: float = 600.0) -> T:
         """The whole life of this world: `story`, then the end. Raises what the story raises, and
         AssertionError."""
         logs = LogWatch(self)
@@ -111,7 +109,7 @@ class World:
                 self._bury()
         return result
 
-    async def _live(self, story: Callable[[World], Coroutine[Any, Any, T]]) -> T:
+    async def _live[T](self, story: Callable[[World], Coroutine[Any, Any, T]]) -> T:
         await self._make_cluster()
         result = await story(self)
         self.check()
@@ -324,7 +322,7 @@ class World:
 
     # -- asking ------------------------------------------------------------------------------------
 
-    async def inside(self, name: str, work: Callable[[], Awaitable[T]]) -> T:
+    async def inside[T](self, name: str, work: Callable[[], Awaitable[T]]) -> T:
         """Run `work()` in the machine's process. Raises what it raises, and ProcessDied."""
         machine = self.machine(name)
         loop = machine.loop

@@ -12,13 +12,12 @@ import asyncio
 import math
 import selectors
 from collections.abc import Callable, Coroutine
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 
 import uvloop
 
 from idunno.node.system.loop_delay import BOUNDS_MS
 
-T = TypeVar("T")
 TURN_S: Final = 50e-6
 
 
@@ -71,7 +70,7 @@ LOOPS: Final[dict[str, Callable[[], asyncio.AbstractEventLoop]]] = {
 }
 
 
-def run(work: Coroutine[Any, Any, T], loop: str = "asyncio", timeout_s: float | None = None) -> T:
+def run[T](work: Coroutine[Any, Any, T], loop: str = "asyncio", timeout_s: float | None = None) -> T:
     """Run `work` on one of LOOPS."""
     behind: list[dict[str, Any]] = []
 

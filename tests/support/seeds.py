@@ -4,9 +4,7 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Sequence
-from typing import Final, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 SHARE: Final = 1.0 if os.environ.get("IDUNNO_LONG") else 0.1
 
@@ -25,6 +23,6 @@ def examples(count: int) -> int:
     return count if SHARE == 1 else min(count, max(10, count // 3))
 
 
-def cases(usual: Sequence[T], long: Sequence[T]) -> list[T]:
+def cases[T](usual: Sequence[T], long: Sequence[T]) -> list[T]:
     """`long` are more of the same kind, which only the long search tries."""
     return [*usual, *long] if SHARE == 1 else [*usual]

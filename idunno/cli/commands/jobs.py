@@ -281,7 +281,7 @@ async def _write_results(cluster: Cluster, job: str, output: Output | Target | N
         try:
             with render.bar(f"{output.name}: writing", in_bytes=not output.table) as bar:
                 await output.write(results, bar)
-        except (IdunnoError, OSError):
+        except IdunnoError, OSError:
             to = f"URL --table {shlex.quote(output.table)}" if output.table else shlex.quote(output.name)
             again = f"idunno results {job} --output {to}"
             note(f"job {job} is finished and its results are kept: `{again}` writes them without a new job")

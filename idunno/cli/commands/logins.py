@@ -94,7 +94,7 @@ def _user_name() -> str:
 
     try:
         name = getpass.getuser()
-    except (KeyError, OSError):  # as in many containers, there is no $USER, and no entry for this user id
+    except KeyError, OSError:  # as in many containers, there is no $USER, and no entry for this user id
         name = f"uid{os.getuid()}"
     return re.sub(r"[^A-Za-z0-9._-]", "-", name)[:63].lstrip("._-") or "user"
 

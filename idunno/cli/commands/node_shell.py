@@ -118,7 +118,7 @@ def _stop(name: str, process: subprocess.Popen[bytes], say: Callable[[str], None
     try:
         process.wait(stop_s + LATE_S)
         say(announcements.stopped(name))
-    except (subprocess.TimeoutExpired, KeyboardInterrupt):
+    except subprocess.TimeoutExpired, KeyboardInterrupt:
         process.kill()
         process.wait()
         say(f"node {name} was killed; its data and its membership stay")

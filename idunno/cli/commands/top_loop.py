@@ -13,7 +13,7 @@ import sys
 import termios
 import tty
 from collections.abc import Awaitable, Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from rich.console import Console
@@ -29,13 +29,11 @@ from idunno.wire.calls import receive_all
 POLL_S: Final = 2.0
 QUIT_KEYS: Final = b"qQ\x04"
 
-T = TypeVar("T")
-
 
 async def poll(cluster: Cluster) -> Screen:
     problems: list[str] = []
 
-    async def attempt(request: Awaitable[T]) -> T | None:
+    async def attempt[T](request: Awaitable[T]) -> T | None:
         try:
             async with asyncio.timeout(POLL_S):
                 return await request

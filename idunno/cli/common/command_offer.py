@@ -11,7 +11,7 @@ import shlex
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial, wraps
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -25,8 +25,8 @@ if TYPE_CHECKING:
 _HAS_OFFERED: Final = "idunno.has_offered"
 _HAS_OFFERED_EARLY: Final = "idunno.has_offered_early"
 """Keys of click's `meta`, which the commands that the offer runs share."""
-Command: TypeAlias = Callable[..., None]
-RunPrinted: TypeAlias = Callable[[list[str], Mapping[str, Any]], None]
+type Command = Callable[..., None]
+type RunPrinted = Callable[[list[str], Mapping[str, Any]], None]
 """Takes the words after `idunno`, and the arguments of the user's own command."""
 
 

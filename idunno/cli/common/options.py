@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from enum import Enum
 from functools import partial, reduce
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 
@@ -30,8 +30,6 @@ AHEAD_MS: Final = 60_000
 """A time may be this far ahead of this machine's clock, because a node may have printed it, and
 clocks differ."""
 _SECONDS: Final = "%Y-%m-%dT%H:%M:%S"
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 @dataclass(frozen=True, slots=True)
@@ -370,12 +368,12 @@ class Group(Command, click.Group):
             formatter.write_dl([(name, brief_help(found)) for name, found in sorted(self.commands.items())])
 
 
-def repeated(*names: str, **attributes: Any) -> Callable[[F], F]:
+def repeated[F: Callable[..., Any]](*names: str, **attributes: Any) -> Callable[[F], F]:
     """An option that takes text, and may be given several times."""
     return click.option(*names, type=TEXT, multiple=True, **attributes)
 
 
-def together(*options: Callable[[Any], Any]) -> Callable[[F], F]:
+def together[F: Callable[..., Any]](*options: Callable[[Any], Any]) -> Callable[[F], F]:
     """One decorator that adds all these options to a command, in this order."""
     return lambda function: reduce(lambda decorated, option: option(decorated), reversed(options), function)
 
@@ -385,12 +383,12 @@ def brief_help(command: click.Command) -> str:
     return command.get_short_help_str(limit=10_000)
 
 
-def command(name: str, *, example: str, **attributes: Any) -> Callable[[F], Command]:
+def command[F: Callable[..., Any]](name: str, *, example: str, **attributes: Any) -> Callable[[F], Command]:
     """Define a command. `example` is a complete command line; see `Command` for the rest."""
     return click.command(name, cls=Command, example=example, **attributes)
 
 
-def group(name: str, *, example: str, **attributes: Any) -> Callable[[F], Group]:
+def group[F: Callable[..., Any]](name: str, *, example: str, **attributes: Any) -> Callable[[F], Group]:
     return click.group(name, cls=Group, example=example, **attributes)
 
 

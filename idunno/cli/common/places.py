@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from idunno.cli.common.options import LOCAL, F, settings
+from idunno.cli.common.options import LOCAL, settings
 
 if TYPE_CHECKING:
     from idunno.node.directory.lost_address import LostAddress
 
 
-def dir_option(help: str, name: str = "directory", **attributes: Any) -> Callable[[F], F]:
+def dir_option[F: Callable[..., Any]](help: str, name: str = "directory", **attributes: Any) -> Callable[[F], F]:
     """The option --dir, which the command gets as the argument `name`."""
     return click.option("--dir", name, type=LOCAL, metavar="DIR", help=help, **attributes)
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from idunno.base.errors import IdunnoError, NoQuorum
 from idunno.cli.common.options import settings
@@ -18,14 +18,12 @@ from idunno.coordinator.api import NO_QUORUM
 PATIENCE_S: Final = 1.0
 STATUS_S: Final = 3.0
 
-T = TypeVar("T")
-
 
 class QuorumLost(NoQuorum):
     """The connected node sees too few voters, so the request was abandoned."""
 
 
-async def with_quorum(cluster: Cluster, request: Awaitable[T]) -> T:
+async def with_quorum[T](cluster: Cluster, request: Awaitable[T]) -> T:
     """Raises QuorumLost, and what `request` raises."""
     pending, why = asyncio.ensure_future(request), ""
     try:

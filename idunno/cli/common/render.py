@@ -12,7 +12,7 @@ import re
 import sys
 from collections.abc import Callable, Collection, Iterator, Sequence
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import click
 
@@ -37,8 +37,7 @@ NAMES_SHOWN: Final = 5
 
 _JOB_ID: Final = re.compile(r"\b[0-9a-f]{32}\b")
 
-T = TypeVar("T")
-Column: TypeAlias = str | tuple[str, Callable[[T], object]]
+type Column[T] = str | tuple[str, Callable[[T], object]]
 """An attribute of the rows, or a title with the function that gives a row's value."""
 
 
@@ -70,7 +69,7 @@ def table(
         click.echo("  ".join(cells).rstrip())
 
 
-def table_of(
+def table_of[T](
     rows: Sequence[T], *columns: Column[T], ids: Collection[str] = (), spare: Sequence[str] = (), reason: str = ""
 ) -> None:
     """A `table` with one object in each row."""

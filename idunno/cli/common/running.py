@@ -18,7 +18,7 @@ import time
 import warnings
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import click
 
@@ -48,7 +48,6 @@ NEXT_STEPS: Final = {
 
 in_shell = False  # the interactive shell sets this: its commands all run in one process
 
-T = TypeVar("T")
 Opener = Callable[[str | None, float | None], Awaitable["Cluster"]]
 
 
@@ -59,7 +58,7 @@ async def connect(where: str | None, timeout_s: float | None) -> Cluster:
     return await connect_async(where, timeout_s=timeout_s)
 
 
-def work(body: Callable[[Cluster], Awaitable[T]], where: str | None = None, *, opener: Opener | None = None) -> T:
+def work[T](body: Callable[[Cluster], Awaitable[T]], where: str | None = None, *, opener: Opener | None = None) -> T:
     """Run a command's body on a connection to `where`, or the cluster that its options name.
     `opener` replaces `connect`."""
     import asyncio
@@ -70,7 +69,7 @@ def work(body: Callable[[Cluster], Awaitable[T]], where: str | None = None, *, o
         raise KeyboardInterrupt from None
 
 
-async def _work(body: Callable[[Cluster], Awaitable[T]], where: str | None, opener: Opener) -> T:
+async def _work[T](body: Callable[[Cluster], Awaitable[T]], where: str | None, opener: Opener) -> T:
     import asyncio
 
     chosen = settings()
@@ -104,7 +103,7 @@ def run(arguments: list[str], command: click.Command, *, where: str = "") -> int
         with contextlib.suppress(OSError, ValueError):
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return FAILED
-    except (KeyboardInterrupt, click.Abort):
+    except KeyboardInterrupt, click.Abort:
         # Python would warn about work that had not begun, which is not news to the user who stopped
         # it.
         warnings.filterwarnings("ignore", "coroutine .* was never awaited", RuntimeWarning)
@@ -291,7 +290,7 @@ class LossPrompt:
         await self._cluster.set_config(model, volumes=paths, told=note)
 
 
-def ending_work(body: Callable[[Cluster], Awaitable[T]], *, yes: bool, offers_volume: bool = True) -> T:
+def ending_work[T](body: Callable[[Cluster], Awaitable[T]], *, yes: bool, offers_volume: bool = True) -> T:
     """As `work`, for a command that may end an app's process. A terminal is asked first."""
 
     async def asking(cluster: Cluster) -> T:

@@ -309,7 +309,7 @@ class ClusterNames:
         if time.monotonic() >= until:
             try:
                 known = asyncio.run(self._call(kind, prefix))
-            except (IdunnoError, OSError):
+            except IdunnoError, OSError:
                 return []  # rule 4; the command itself will report the error
             if kind not in ("file", "prefix"):
                 self._known[kind] = (time.monotonic() + REMEMBER_S, known)

@@ -31,7 +31,7 @@ def _params(context: click.Context, option: click.Parameter, given: Sequence[str
             raise click.BadParameter(f"{key} is given twice" if key in found else f"write KEY=VALUE, not {one[:80]!r}")
         try:
             found[key] = msgspec.json.decode(value)
-        except (msgspec.DecodeError, UnicodeError):
+        except msgspec.DecodeError, UnicodeError:
             found[key] = value
     return found
 

@@ -9,15 +9,12 @@ import os
 import socket
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import TypeVar
 
 from idunno.base.errors import IdunnoError, Incompatible, Unauthenticated, Unavailable
 from idunno.base.ids import LOGIN_VARIABLE
 from idunno.client.connection.base import Base
 from idunno.client.connection.locate import Place, SocketEndpoint, home, locate, logins
 from idunno.coordinator.api import HELLO, Hello
-
-Client = TypeVar("Client", bound=Base)
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +32,7 @@ def _absolute(place: Place) -> str:
     return os.path.abspath(place.where) if isinstance(place.endpoints[0], SocketEndpoint) else place.where
 
 
-async def reconnect(address: Address, connect: Callable[[str], Awaitable[Client]]) -> Client:
+async def reconnect[Client: Base](address: Address, connect: Callable[[str], Awaitable[Client]]) -> Client:
     """Connect by `address.where`, or else by any login of this user to that cluster. Raises
     Unauthenticated if there is neither, Unavailable, Incompatible."""
     try:
@@ -61,7 +58,7 @@ def _other_login(address: Address, error: IdunnoError) -> str:
     ) from None
 
 
-async def _checked(address: Address, client: Client) -> Client:
+async def _checked[Client: Base](address: Address, client: Client) -> Client:
     try:
         found = (await address_of(client)).cluster
         if found and address.cluster not in ("", found):

@@ -11,11 +11,13 @@ import uuid
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final, Protocol
 
+import msgspec
+
 from idunno.base.compat import is_quorum_lost
 from idunno.base.errors import DeadlineExceeded, IdunnoError, Incompatible, NoQuorum
 from idunno.coordinator.api import STATUS, UPGRADE_CHECK, Status, Upgrade
 from idunno.scheduler.api.applications import HEAR_S, SPREAD_NEWS
-from idunno.wire.calls import A, Empty, Method, Q
+from idunno.wire.calls import Empty, Method
 
 if TYPE_CHECKING:
     from idunno.client.connection.session import Session
@@ -106,11 +108,13 @@ class Base:
     def _deadline(self, default_s: float = REQUEST_S) -> Deadline:
         return Deadline(self._timeout_s, default_s)
 
-    async def _call(self, method: Method[Q, A], request: Q, deadline: Deadline | None = None) -> A:
+    async def _call[Q: msgspec.Struct, A: msgspec.Struct](
+        self, method: Method[Q, A], request: Q, deadline: Deadline | None = None
+    ) -> A:
         deadline = deadline or self._deadline()
         return await self.session.call(method, request, timeout_s=deadline.left_s(method.name))
 
-    async def _change_routes(self, method: Method[Q, A], request: Q) -> A:
+    async def _change_routes[Q: msgspec.Struct, A: msgspec.Struct](self, method: Method[Q, A], request: Q) -> A:
         """Like `_call`, for a change to what gateways serve or who may use them."""
         response = await self._call(method, request)
         await self._spread_news()
@@ -133,7 +137,9 @@ class Base:
                 f"{what} needs state machine version {machine_version}: upgrade all nodes, then run `idunno upgrade`"
             )
 
-    async def _poll(self, method: Method[Q, A], request: Callable[[float], Q], deadline: Deadline) -> A | None:
+    async def _poll[Q: msgspec.Struct, A: msgspec.Struct](
+        self, method: Method[Q, A], request: Callable[[float], Q], deadline: Deadline
+    ) -> A | None:
         """Make one long poll with `request(wait_s)`.
 
         Returns None on timeout. The caller then reports what it waited for.

@@ -59,7 +59,7 @@ def _parse(pasted: str) -> CiLogin | str:
     try:
         packed = base64.urlsafe_b64decode(text.removeprefix(LOGIN_PREFIX) + "==")
         return msgspec.msgpack.decode(zlib.decompress(packed), type=CiLogin)
-    except (ValueError, zlib.error, msgspec.MsgspecError):
+    except ValueError, zlib.error, msgspec.MsgspecError:
         return f"is incomplete or damaged ({len(text)} characters)"
 
 

@@ -160,7 +160,7 @@ async def _key_in_use(at_home: Path, name: str, ca_pem: bytes, host: str, port: 
             async with await connect_narrow(host, port, context, timeout_s=timeout_s) as link:
                 await link.call(MEMBERS, Members(states_only=True), timeout_s=timeout_s)
             return (directory / "client.key").read_bytes()
-        except (FileNotFoundError, InvalidArgument, Unauthenticated, PermissionDenied):
+        except FileNotFoundError, InvalidArgument, Unauthenticated, PermissionDenied:
             continue  # it is damaged, or no longer valid
     return None
 
@@ -176,7 +176,7 @@ def _logins_of(at_home: Path, name: str, ca_pem: bytes) -> list[Path]:
             about = msgspec.json.decode((directory / LOGIN_FILE).read_bytes(), type=Login)
             if about.name == name and (directory / "ca.pem").read_bytes() == ca_pem:
                 found.append(directory)
-        except (FileNotFoundError, msgspec.MsgspecError):
+        except FileNotFoundError, msgspec.MsgspecError:
             continue
     return found
 
@@ -204,7 +204,7 @@ def _begun_key(path: Path, ca_fingerprint: bytes, name: str) -> _Key | None:
     """The key that a login which was cut off has left at `path` (rule 4). Raises OSError."""
     try:
         before = msgspec.msgpack.decode(path.read_bytes(), type=_Key)
-    except (FileNotFoundError, msgspec.MsgspecError):
+    except FileNotFoundError, msgspec.MsgspecError:
         return None  # then the cluster cannot know of a key either
     return before if (before.ca_fingerprint, before.name) == (ca_fingerprint, name) else None
 

@@ -20,7 +20,7 @@ import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -44,8 +44,6 @@ _ALMOST_ADDRESS: Final = re.compile(r"[a-z]+://([^/:]+).*|(localhost|[0-9]+(?:\.
 """Matches a URL, a host without a port, and a port without a host."""
 _LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
 
-T = TypeVar("T", bound=msgspec.Struct)
-
 
 @dataclass(frozen=True, slots=True)
 class SocketEndpoint:
@@ -62,7 +60,7 @@ class TcpEndpoint:
     label: str
 
 
-Endpoint: TypeAlias = SocketEndpoint | TcpEndpoint
+type Endpoint = SocketEndpoint | TcpEndpoint
 
 
 @dataclass(frozen=True, slots=True)
@@ -246,7 +244,7 @@ def _is_running(node: Path) -> bool:
             fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:
         return True
-    except (FileNotFoundError, NotADirectoryError, PermissionError):  # it is no node of this user now
+    except FileNotFoundError, NotADirectoryError, PermissionError:  # it is no node of this user now
         return False
     return False
 
@@ -272,7 +270,7 @@ def _running_elsewhere(at_home: Path) -> str:
     try:
         if not link.is_dir() or not _directory(link).endpoints:
             return ""
-    except (Unavailable, PermissionError):
+    except Unavailable, PermissionError:
         return ""
     return f"; for your cluster in {link.readlink()}: `{export_line(link.readlink())}`"
 
@@ -354,7 +352,7 @@ def _logged_in(text: str, at_home: Path, login: Login) -> Place:
     return Place(text, tuple(endpoints), "check the address, and that the nodes are running", directory)
 
 
-def _read(path: Path, kind: type[T]) -> T:
+def _read[T: msgspec.Struct](path: Path, kind: type[T]) -> T:
     try:
         size = path.stat().st_size
         if size > FILE_BYTES_MAX:

@@ -27,7 +27,9 @@ import math
 import random
 from collections.abc import Awaitable, Callable, Sequence
 from types import TracebackType
-from typing import Final, Generic
+from typing import Final
+
+import msgspec
 
 from idunno.base.disk import Buffer
 from idunno.base.errors import Exhausted, IdunnoError, Unavailable, Unconfirmed
@@ -36,7 +38,7 @@ from idunno.client.connection.watch import Link as Link
 from idunno.client.connection.watch import Watch
 from idunno.sdfs.client.retry import PATIENCE_S, EntryNode
 from idunno.wire.attempts import PAUSE_MAX_S, Attempts, may_pass
-from idunno.wire.calls import A, Actor, Caller, Method, Q, Stream
+from idunno.wire.calls import Actor, Caller, Method, Stream
 
 CONNECT_TIMEOUT_S: Final = 3.0
 """The timeout for connecting to one endpoint. A handshake takes milliseconds, but a machine that is
@@ -97,7 +99,7 @@ class Session:
         """Reach one node, so that a wrong WHERE is reported before any work. Raises Unavailable."""
         await self._link(asyncio.get_running_loop().time() + timeout_s)
 
-    async def call(
+    async def call[Q: msgspec.Struct, A: msgspec.Struct](
         self, method: Method[Q, A], request: Q, *, timeout_s: float, body: Buffer = b"", actor: Actor | None = None
     ) -> A:
         """Send a request until it gets a response (rules 1 and 2)."""
@@ -114,7 +116,7 @@ class Session:
                 self.log_waiting(error, attempts.waited_s)
         raise attempts.late()
 
-    async def _call_once(
+    async def _call_once[Q: msgspec.Struct, A: msgspec.Struct](
         self, method: Method[Q, A], request: Q, timeout_s: float, end_s: float, body: Buffer, actor: Actor | None
     ) -> A:
         """Send a request to one live node, and switch nodes if it fails. Connecting may take until
@@ -130,7 +132,7 @@ class Session:
                 self._leave(index)
             raise
 
-    def open(
+    def open[Q: msgspec.Struct, A: msgspec.Struct](
         self, method: Method[Q, A], request: Q, *, timeout_s: float, actor: Actor | None = None
     ) -> _SessionStream[A]:
         return _SessionStream(self, method, request, timeout_s, actor)
@@ -259,17 +261,17 @@ class _EntryNode:
         self._session = session
         self.open = session.open
 
-    async def call(
+    async def call[Q: msgspec.Struct, A: msgspec.Struct](
         self, method: Method[Q, A], request: Q, *, timeout_s: float, body: Buffer = b"", actor: Actor | None = None
     ) -> A:
         end_s = asyncio.get_running_loop().time() + timeout_s
         return await self._session._call_once(method, request, timeout_s, end_s, body, actor)
 
 
-class _SessionStream(Generic[A]):
+class _SessionStream[A: msgspec.Struct]:
     """A stream that gets its connection when it is entered."""
 
-    def __init__(
+    def __init__[Q: msgspec.Struct](
         self, session: Session, method: Method[Q, A], request: Q, timeout_s: float, actor: Actor | None
     ) -> None:
         self._session = session

@@ -65,7 +65,7 @@ def read_store(store: Path, image: str, folders: Sequence[Path], known: KnownLay
         if not digests.keys() <= unpacked.keys():
             return None
         layers = [known.get(digest) or _described(digest, unpacked[digest]) for digest in digests]
-    except (OSError, EOFError, zlib.error, msgspec.MsgspecError):
+    except OSError, EOFError, zlib.error, msgspec.MsgspecError:
         return None
     check_size(sum(layer.size for layer in layers))
     return SavedImage.of(content, layers, lambda: nullcontext(_StoreReader(unpacked)))

@@ -11,7 +11,7 @@ import tomllib
 from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, Literal
 
 import msgspec
 
@@ -50,7 +50,6 @@ from idunno.planner.runs.options import ProjectOptions, as_build_args
 from idunno.scheduler.api.applications import Application, Stage, Variant
 from idunno.scheduler.core.common.application_records import record_of
 
-T = TypeVar("T", bound=msgspec.Struct)
 _Count = Annotated[int, msgspec.Meta(ge=0)]
 _OF_THE_CLUSTER = ("name", "owner", "trial", "reason", "awaited", "tracked")
 """Fields of an application that are not keys of the file."""
@@ -440,7 +439,7 @@ def _stage(given: Any, where: str) -> Stage:
     return stage
 
 
-def _struct(given: Any, kind: type[T], where: str) -> T:
+def _struct[T: msgspec.Struct](given: Any, kind: type[T], where: str) -> T:
     _check_keys(_table(given, where), kind.__struct_encode_fields__, where)
     try:
         return msgspec.convert(given, kind)

@@ -104,7 +104,7 @@ def why_code(model: PinnedModel, entry: bytes) -> str:
         return f"it is of kind {model.kind}"
     try:
         opened = msgspec.json.decode(entry, type=_Entry)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
         return f"its {ENTRY} cannot be read"
     if opened.entry not in ("", *(file.path for file in model.files)):
         return "it opens a file that is not its own"

@@ -48,7 +48,7 @@ async def exchange(streams: Streams, request: WarmRequest, *, reads_all: bool = 
     while piece:
         try:
             reader.parser.feed_data(piece)
-        except (httptools.HttpParserError, httptools.HttpParserUpgrade):
+        except httptools.HttpParserError, httptools.HttpParserUpgrade:
             if not reader.is_complete:
                 raise ConnectionError("the response is not plain HTTP") from None
         if reader.is_complete or (reader.response.status and (request.method == "HEAD" or not reads_all)):

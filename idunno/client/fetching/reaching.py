@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -20,8 +20,8 @@ from idunno.client.containers.engine import QUERY_S
 from idunno.client.containers.processes import piped_command, run_command
 from idunno.client.fetching.start import STEP_S
 
-Address: TypeAlias = tuple[str, int]
-Streams: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+type Address = tuple[str, int]
+type Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 LOOPBACK: Final = "127.0.0.1"
 _RECENT_PYTHON: Final = re.compile(r".*/python3\.([7-9]|\d\d)/os\.pyc?")
 

@@ -131,7 +131,7 @@ def _regular_file(file: Path | int) -> tuple[int, int] | None:
     """Its device and inode; None if it does not exist, or is something else."""
     try:
         found = os.stat(file)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     return (found.st_dev, found.st_ino) if stat.S_ISREG(found.st_mode) else None
 

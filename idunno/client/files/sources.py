@@ -10,11 +10,11 @@ import io
 import os
 from collections.abc import Iterator
 from pathlib import Path
-from typing import IO, Any, Final, TypeAlias, cast
+from typing import IO, Any, Final, cast
 
 from idunno.base.errors import InvalidArgument
 
-Content: TypeAlias = str | os.PathLike[str] | bytes | bytearray | memoryview | IO[bytes]
+type Content = str | os.PathLike[str] | bytes | bytearray | memoryview | IO[bytes]
 """What can be stored: a local path, bytes, or a binary file, which is read from its current
 position."""
 

@@ -13,7 +13,7 @@ import stat
 import threading
 from collections.abc import Callable, Coroutine, Iterable
 from concurrent.futures import Future
-from typing import IO, Any, Final, Protocol, TypeVar
+from typing import IO, Any, Final, Protocol
 
 from idunno.base.descriptors import set_direct, start_writing, write_direct
 from idunno.base.disk import Buffer
@@ -24,8 +24,6 @@ from idunno.client.files.sparse import write_sparse
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX
 from idunno.sdfs.client.download import Sink
 from idunno.sdfs.client.upload import Source
-
-T = TypeVar("T")
 
 Progress = Callable[[int, int], None]
 """Is called with (bytes done, bytes in all). The second is 0 when unknown."""
@@ -46,7 +44,7 @@ def share_of(size: int) -> int:
     return 1 if size <= SMALL_BYTES_MAX else TOGETHER // 8 if size <= SMALL_FILE_BYTES else TOGETHER
 
 
-async def several(todo: Iterable[tuple[int, Callable[[], Coroutine[Any, Any, T]]]]) -> list[T]:
+async def several[T](todo: Iterable[tuple[int, Callable[[], Coroutine[Any, Any, T]]]]) -> list[T]:
     """Run transfers given as (size in bytes, start), the small ones at the same time.
 
     Returns their results in order. The first error cancels the others and is raised as it is.
@@ -195,7 +193,7 @@ def _regular(file: object) -> int | None:
     try:
         descriptor: int = file.fileno()  # type: ignore[attr-defined]
         return descriptor if stat.S_ISREG(os.fstat(descriptor).st_mode) else None
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         return None
 
 

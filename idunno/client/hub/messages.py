@@ -1,8 +1,6 @@
 # What the client and its download process tell each other, as lines of JSON.
 from __future__ import annotations
 
-from typing import TypeAlias
-
 import msgspec
 
 from idunno.client.hub.sources import Source
@@ -38,4 +36,4 @@ class Failed(msgspec.Struct, frozen=True, tag=True):
     text: str
 
 
-Report: TypeAlias = Note | Progress | Fetched | Failed
+type Report = Note | Progress | Fetched | Failed

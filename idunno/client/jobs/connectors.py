@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import IO, TYPE_CHECKING, Protocol, TypeAlias, cast
+from typing import IO, TYPE_CHECKING, Protocol, cast
 
 from idunno.base.errors import DeadlineExceeded, InvalidArgument
 from idunno.client.tables.formats import JSON_LINES, format_of
@@ -22,9 +22,9 @@ if TYPE_CHECKING:
     from idunno.models.options import Options
     from idunno.models.signature import Signature
 
-Progress: TypeAlias = Callable[[int, int], None]
+type Progress = Callable[[int, int], None]
 """Gets what is done and the total, which is 0 if it is not known. Call it on the event loop."""
-Input: TypeAlias = "tuple[IO[bytes], str] | TemporaryDirectory[str]"
+type Input = tuple[IO[bytes], str] | TemporaryDirectory[str]
 """A temporary file at its beginning with its kind (formats/detection.py), or a folder whose
 files are the rows. The caller closes it."""
 

@@ -115,7 +115,7 @@ class Job:
 
         return await self._cluster.wait(self.id, on_info)
 
-    def results(self) -> AsyncGenerator[dict[str, Any], None]:
+    def results(self) -> AsyncGenerator[dict[str, Any]]:
         """Iterate over the result of each row in input order, as results become available.
 
         A row is `{"query": id, "output": ...}` or `{"query": id, "error": "..."}`. Raises
@@ -126,7 +126,7 @@ class Job:
         """
         return self._cluster.results(self.id, self._update)
 
-    def _result_batches(self) -> AsyncGenerator[list[dict[str, Any]], None]:
+    def _result_batches(self) -> AsyncGenerator[list[dict[str, Any]]]:
         return self._results().rows()
 
     async def to_arrow(self) -> Any:
@@ -442,7 +442,7 @@ class Jobs(Base):
 
     async def results(
         self, job: str | HasId, progress: Callable[[JobInfo], object] | None = None
-    ) -> AsyncGenerator[dict[str, Any], None]:
+    ) -> AsyncGenerator[dict[str, Any]]:
         """Iterate over the result of each row in input order, as results become available.
 
         A row is `{"query": id, "output": ...}` or `{"query": id, "error": "..."}`. Raises NotFound,
@@ -458,12 +458,12 @@ class Jobs(Base):
 
     def _result_batches(
         self, job: str | HasId, progress: Callable[[JobInfo], object] | None = None
-    ) -> AsyncGenerator[list[dict[str, Any]], None]:
+    ) -> AsyncGenerator[list[dict[str, Any]]]:
         return JobResults(self, id_of(job), progress).rows()
 
     async def result_lines(
         self, job: str | HasId, progress: Callable[[JobInfo], object] | None = None
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """The results as JSON lines, each with its newline.
 
         It waits for missing results, and calls `progress` with the job's state meanwhile.

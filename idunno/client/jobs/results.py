@@ -15,7 +15,7 @@ from collections import Counter, deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
 from contextlib import aclosing, asynccontextmanager, closing
 from dataclasses import dataclass, replace
-from typing import IO, TYPE_CHECKING, Any, Final, TypeAlias
+from typing import IO, TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -59,7 +59,7 @@ FILES_SEARCHED: Final = 16
 SEARCHED_BYTES_MAX: Final = 16 * 1024 * 1024
 """The limit for all of those files together. It takes a second over a slow line."""
 
-Part: TypeAlias = tuple[OutputInfo, IO[bytes] | None]
+type Part = tuple[OutputInfo, IO[bytes] | None]
 """A task's results, and their file unless it failed."""
 
 log = logging.getLogger("idunno.client")
@@ -79,7 +79,7 @@ class JobResults:
     reword: Callable[[str], str] = str
     """Changes each row's error in a table."""
 
-    async def rows(self) -> AsyncGenerator[list[dict[str, Any]], None]:
+    async def rows(self) -> AsyncGenerator[list[dict[str, Any]]]:
         """In batches of those that are there."""
         last: JobInfo | None = None
 
@@ -95,7 +95,7 @@ class JobResults:
         if last is not None:
             check_was_read(last)
 
-    async def lines(self) -> AsyncGenerator[list[bytes], None]:
+    async def lines(self) -> AsyncGenerator[list[bytes]]:
         """The rows as JSON lines, in batches."""
         async with aclosing(self.parts(self.client._deadline(JOB_S))) as parts:
             async for part, file in parts:
@@ -170,14 +170,14 @@ class JobResults:
         except NotFound:
             return None
 
-    async def parts(self, deadline: Deadline) -> AsyncGenerator[Part, None]:
+    async def parts(self, deadline: Deadline) -> AsyncGenerator[Part]:
         async with aclosing(self.runs(deadline)) as runs:
             async for run in runs:
                 async with aclosing(_fetched(self.client, run, deadline)) as parts:
                     async for part in parts:
                         yield part
 
-    async def runs(self, deadline: Deadline) -> AsyncGenerator[list[OutputInfo], None]:
+    async def runs(self, deadline: Deadline) -> AsyncGenerator[list[OutputInfo]]:
         """The job's parts in input order without gaps, as they become available.
 
         In a finished job, the gaps are filled with errors.
@@ -203,7 +203,7 @@ class JobResults:
                 return
 
 
-async def _fetched(client: Base, run: Sequence[OutputInfo], deadline: Deadline) -> AsyncGenerator[Part, None]:
+async def _fetched(client: Base, run: Sequence[OutputInfo], deadline: Deadline) -> AsyncGenerator[Part]:
     waiting: deque[tuple[OutputInfo, asyncio.Task[IO[bytes]] | None]] = deque()
     todo = deque(run)
     try:

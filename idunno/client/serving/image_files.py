@@ -46,7 +46,7 @@ async def known_layers(client: Base, serving: StoredModel | None) -> KnownLayers
         listed = await read_file(client, file.name, client._deadline(), file.version)
         layers = [one for one in msgspec.json.decode(listed, type=list[Layer]) if one.size > SMALL_BYTES_MAX]
         return {layer.digest: layer for layer in layers if await is_stored(layer_path(layer.digest))}
-    except (IdunnoError, msgspec.MsgspecError):  # this deploy replaces files that are lost
+    except IdunnoError, msgspec.MsgspecError:  # this deploy replaces files that are lost
         return {}
 
 

@@ -210,7 +210,7 @@ class Predictions(Base):
 
     async def stream(
         self, model: str, data: Any, *, version: int = 0, params: Mapping[str, Any] | None = None
-    ) -> AsyncGenerator[Any, None]:
+    ) -> AsyncGenerator[Any]:
         """Yield the chunks of a model's output for one input, as the model produces them.
 
         `data` is what `predict` takes, except that a string is always the input itself: give a file
@@ -238,7 +238,7 @@ class Predictions(Base):
 
     async def _chat(
         self, model: str, messages: Sequence[Mapping[str, Any]], fields: Mapping[str, Any]
-    ) -> AsyncGenerator[dict[str, Any], None]:
+    ) -> AsyncGenerator[dict[str, Any]]:
         """The events of a streamed chat completion, over the cluster's own port. The last one has
         only the `note`."""
         body = {**fields, "model": model, "messages": messages, "stream": True}
@@ -248,7 +248,7 @@ class Predictions(Base):
             async for response in responses:
                 yield {"note": response.note} if isinstance(response, Prediction) else response
 
-    async def _responses(self, request: PredictFile, content: bytes, deadline: Deadline) -> AsyncGenerator[Any, None]:
+    async def _responses(self, request: PredictFile, content: bytes, deadline: Deadline) -> AsyncGenerator[Any]:
         """The chunks, if any, and then the Prediction."""
         if len(content) > BYTES_MAX:
             raise TooLarge(f"the input has {len(content)} bytes, and may have {BYTES_MAX}: use `infer` for it")

@@ -77,11 +77,11 @@ class MemoryTable:
         try:
             if isinstance(self, _Pandas):
                 table = pa.Table.from_pandas(frame.set_axis(self.names, axis=1), preserve_index=False, nthreads=1)
-                return table if all(map(_is_faithful, self.columns, table.schema.types)) else None
+                return table if all(map(_is_faithful, self.columns, table.schema.types, strict=True)) else None
             if isinstance(self, _Polars):  # it would export the addresses of objects
                 return None if any(str(kind) == "Object" for kind in frame.dtypes) else frame.to_arrow()
             return pa.table(self.columns, names=self.names)
-        except (pa.ArrowException, TypeError, ValueError, OverflowError):
+        except pa.ArrowException, TypeError, ValueError, OverflowError:
             return None
 
     def loses_precision(self, precision: str) -> bool:

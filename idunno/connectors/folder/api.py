@@ -29,5 +29,5 @@ def read_record(node: Path) -> Record:
     """An empty one if there is none that can be read."""
     try:
         return msgspec.json.decode((node / RECORD_FILE).read_bytes(), type=Record)
-    except (OSError, msgspec.MsgspecError):
+    except OSError, msgspec.MsgspecError:
         return Record()

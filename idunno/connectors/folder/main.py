@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -44,7 +44,7 @@ AT_ONCE: Final = 4
 UNFINISHED: Final = (".part", ".partial", ".crdownload", ".download", ".tmp", ".filepart")
 """The suffixes that programs give to incomplete downloads and copies."""
 
-Stamp: TypeAlias = tuple[tuple[str, int, int], ...]
+type Stamp = tuple[tuple[str, int, int], ...]
 """The path, size and time of each file."""
 
 
@@ -193,7 +193,7 @@ def _stamps(folder: Path) -> dict[str, Stamp]:
         if not path.name.startswith(".") and path.name != "__pycache__" and path.name.isprintable():
             try:
                 stamps[path.name] = _stamp(islice(walk(path), FILES_MAX + 1) if path.is_dir() else [path])
-            except (OSError, InvalidArgument):  # a part has just gone, or is unreadable: `find_model` reports it
+            except OSError, InvalidArgument:  # a part has just gone, or is unreadable: `find_model` reports it
                 stamps[path.name] = ()
     return stamps
 

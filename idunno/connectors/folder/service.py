@@ -65,7 +65,7 @@ async def _run(directory: Path, folder: str) -> None:
 def _log(line: bytes) -> None:
     try:
         fields = dict(json.loads(line))
-    except (ValueError, TypeError):  # a line of a traceback
+    except ValueError, TypeError:  # a line of a traceback
         fields = {"state": "failed", "why": line.decode(errors="replace").rstrip()}
     level = logging.WARNING if fields.get("state") in ("failed", SKIPPED) else logging.INFO
     log.log(level, "folder of models", extra=fields)

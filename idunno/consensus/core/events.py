@@ -8,7 +8,6 @@
 from __future__ import annotations
 
 import enum
-from typing import TypeAlias
 
 import msgspec
 
@@ -138,7 +137,7 @@ class Copy(_Value, frozen=True):
     term: Term
 
 
-Input: TypeAlias = (
+type Input = (
     Tick
     | Received
     | Persisted
@@ -241,7 +240,7 @@ class ReadFailed(_Value, frozen=True):
     reads: tuple[int, ...]
 
 
-Output: TypeAlias = (
+type Output = (
     Send
     | SendEntries
     | SendSnapshot

@@ -22,7 +22,7 @@ from __future__ import annotations
 import zlib
 from collections.abc import Collection
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -39,8 +39,6 @@ from idunno.consensus.core.messages import (
 
 _CRC_BYTES: Final = 4
 FORMAT: Final = 1
-
-S = TypeVar("S", bound=msgspec.Struct)
 
 
 @dataclass(frozen=True, slots=True)
@@ -205,7 +203,7 @@ def sealed(value: msgspec.Struct) -> bytes:
     return zlib.crc32(data).to_bytes(_CRC_BYTES, "little") + data
 
 
-def unsealed(data: bytes, kind: type[S], path: str) -> S:
+def unsealed[S: msgspec.Struct](data: bytes, kind: type[S], path: str) -> S:
     """Raises Corrupt."""
     body = data[_CRC_BYTES:]
     if zlib.crc32(body).to_bytes(_CRC_BYTES, "little") != data[:_CRC_BYTES]:

@@ -7,7 +7,7 @@
 # Rule 3: the connection's certificate says which node the sender is, so no message names it.
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -120,7 +120,7 @@ class InstallResponse(msgspec.Struct, frozen=True, tag="installed"):
     done: bool = False
 
 
-RaftMessage: TypeAlias = VoteRequest | VoteResponse | Append | AppendResponse | TimeoutNow | Install | InstallResponse
+type RaftMessage = VoteRequest | VoteResponse | Append | AppendResponse | TimeoutNow | Install | InstallResponse
 
 
 class RaftEnvelope(msgspec.Struct, frozen=True, omit_defaults=True):

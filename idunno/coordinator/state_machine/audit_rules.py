@@ -6,7 +6,7 @@ are replicated state: once released, they change only with the state machine ver
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
@@ -35,7 +35,7 @@ from idunno.wire.http_keys import user_of
 YEAR_10000_MS: Final = 253_402_300_800_000
 """From here on a time cannot be written as a date."""
 
-Rule: TypeAlias = Callable[[Any, MachineState], Iterable[RecordChange]]
+type Rule = Callable[[Any, MachineState], Iterable[RecordChange]]
 
 
 def changes_of(machine: MachineState, command: c.Command, actor: Actor) -> list[RecordChange]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.machine_state import MachineState
@@ -40,7 +40,7 @@ class Planned(NamedTuple):
     is_indirect: bool = False
 
 
-Version: TypeAlias = ModelRecord | Deploy | Planned
+type Version = ModelRecord | Deploy | Planned
 
 
 def planned(machine: MachineState, model: str, needs: Needs, actor: Actor) -> Planned:

@@ -2,7 +2,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any, Protocol, TypeAlias, TypeVar
+from typing import Any, Protocol
 
 import msgspec
 
@@ -50,9 +50,6 @@ class Caller(msgspec.Struct, frozen=True, gc=False):
 class _Result(Protocol):
     @property
     def changed(self) -> bool: ...
-
-
-D = TypeVar("D", bound=_Result)
 
 
 class MachineState:
@@ -168,7 +165,7 @@ class MachineState:
     def emit(self, effect: e.Effect) -> None:
         self.effects.append(effect)
 
-    def emit_if(self, done: D, effect: e.Effect) -> D:
+    def emit_if[D: _Result](self, done: D, effect: e.Effect) -> D:
         """Emit the effect if `done` changed something. Returns `done`."""
         if done.changed:
             self.emit(effect)
@@ -212,7 +209,7 @@ class MachineState:
             self.references.remove(stored_blocks(record), only_reader(name, record.owner))
 
 
-Handlers: TypeAlias = dict[type[Any], Callable[[MachineState, Any, Caller], msgspec.Struct]]
+type Handlers = dict[type[Any], Callable[[MachineState, Any, Caller], msgspec.Struct]]
 """Command handlers by command type."""
 
 

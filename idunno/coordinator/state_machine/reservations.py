@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -24,7 +24,7 @@ from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.volume_changes import confine_to_holder
 from idunno.models.hosted.devices import WHOLE, CardHolder
 
-Card: TypeAlias = tuple[NodeId, str]
+type Card = tuple[NodeId, str]
 
 
 def reserved(replicas: Iterable[Replica]) -> Counter[str]:

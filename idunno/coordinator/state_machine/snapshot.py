@@ -21,7 +21,7 @@ import zlib
 from collections.abc import Callable, Iterable, Iterator
 from itertools import groupby
 from operator import attrgetter
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 from blake3 import blake3
@@ -65,8 +65,6 @@ PAGE_BYTES_MAX: Final = 1024 * 1024 * 1024
 
 _PAGE: Final = struct.Struct(">II")
 _ENCODER: Final = msgspec.msgpack.Encoder()
-
-S = TypeVar("S", bound=Record)
 
 
 class Head(Record, frozen=True):
@@ -290,7 +288,7 @@ class Reader:
     def recent(self) -> RecentState:
         return msgspec.structs.replace(self._one("recent", RecentState), answered=tuple(self.rows["answered"]))
 
-    def _one(self, kind: str, state: type[S]) -> S:
+    def _one[S: Record](self, kind: str, state: type[S]) -> S:
         rows = self.rows[kind]
         if len(rows) != 1 or not isinstance(rows[0], state):
             raise DecodeError(f"a snapshot has {len(rows)} rows of kind {kind}, not one")

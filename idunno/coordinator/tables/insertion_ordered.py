@@ -10,7 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -18,9 +18,6 @@ from idunno.coordinator.tables.in_slices import free
 
 PART_MAX: Final = 682
 """The number of items that fit a dict of 1,024 slots. Such a dict is copied in 3 us."""
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
 class _Part(msgspec.Struct, gc=False, eq=False):
@@ -30,7 +27,7 @@ class _Part(msgspec.Struct, gc=False, eq=False):
     items: dict[Any, Any]
 
 
-class InsertionOrdered(Generic[K, V]):
+class InsertionOrdered[K, V]:
     """A dict that iterates over its keys, the oldest first. It must not change meanwhile."""
 
     def __init__(self, items: Iterable[tuple[K, V]] = ()) -> None:

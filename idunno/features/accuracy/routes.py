@@ -69,6 +69,6 @@ def _labels(request: Request) -> Any:
         body = form[0].content
     try:
         found = msgspec.json.decode(body)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):  # a file of another format
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:  # a file of another format
         return io.BytesIO(body)
     return found if isinstance(found, list | dict) else io.BytesIO(body)

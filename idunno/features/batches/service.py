@@ -12,7 +12,7 @@ import logging
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from itertools import count
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -44,8 +44,6 @@ SLICE: Final = 200
 """Jobs or names in one turn of the loop."""
 PAGE_BYTES_MAX: Final = 512 * 1024
 """A page of batches with much metadata ends here, so that it fits into a response."""
-
-T = TypeVar("T")
 
 
 class BatchService:
@@ -290,7 +288,7 @@ class BatchService:
                 after = name
             await asyncio.sleep(0)
 
-    async def _content(self, record: Record, kind: type[T]) -> T:
+    async def _content[T](self, record: Record, kind: type[T]) -> T:
         content = bytearray()
         await self._node.files.get(record.name, appending_to(content), timeout_s=STEP_S)
         return msgspec.json.decode(content, type=kind)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final
 
 import msgspec
 
@@ -10,7 +10,7 @@ from idunno.wire.calls import Method, Role
 
 WINDOW_BYTES: Final = 1024**2
 """How far a client's input may be ahead of what the worker has reported as Taken."""
-Cells: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=65_535)]
+type Cells = Annotated[int, msgspec.Meta(ge=0, le=65_535)]
 
 
 class Size(msgspec.Struct, frozen=True, tag="size"):
@@ -66,8 +66,8 @@ class Errors(msgspec.Struct, frozen=True, tag="errors"):
     """The item's body is of standard error."""
 
 
-FromClient: TypeAlias = Size | EndOfInput | Interrupt
-FromWorker: TypeAlias = Waiting | Started | Taken | Errors
+type FromClient = Size | EndOfInput | Interrupt
+type FromWorker = Waiting | Started | Taken | Errors
 CLIENT_NOTES: Final[msgspec.msgpack.Decoder[FromClient]] = msgspec.msgpack.Decoder(FromClient)
 WORKER_NOTES: Final[msgspec.msgpack.Decoder[FromWorker]] = msgspec.msgpack.Decoder(FromWorker)
 

@@ -59,7 +59,7 @@ async def has_free_gpus(client: Base, model: str, needs: StatedNeeds, counts: Wo
     try:
         await client._check_upgraded(RESERVATIONS_SINCE, "a container on a GPU")
         await client._call(CONTAINER_WORKERS, request)
-    except (Conflict, Incompatible, PermissionDenied):
+    except Conflict, Incompatible, PermissionDenied:
         return False
     return True
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -16,8 +16,6 @@ from idunno.models.hosted.links import links_in
 ENTRIES_MAX: Final = 16
 VERSIONS_MAX: Final = 256
 """Of all models on a node. The one that has been silent longest is forgotten."""
-
-T = TypeVar("T")
 
 
 def merged(reports: Iterable[VersionReport]) -> list[VersionReport]:
@@ -66,7 +64,7 @@ def is_followed(refusal: Finding, config: ModelConfig) -> bool:
     return port in map(str, [*config.network, *(link.port for link in links)])
 
 
-def _distinct(entries: list[T]) -> list[T]:
+def _distinct[T](entries: list[T]) -> list[T]:
     return list(dict.fromkeys(entries))[:ENTRIES_MAX]
 
 

@@ -93,7 +93,7 @@ class ReplayService:
         try:
             async with asyncio.timeout(READ_S):
                 signature = await StoredSignature(self._node.files, model, serving.version, serving.files).read()
-        except (IdunnoError, TimeoutError):  # the result says that the replay is incomplete
+        except IdunnoError, TimeoutError:  # the result says that the replay is incomplete
             signature, records, silent = None, [], ["the file store"]
         config = machine.configs.of(model)
         return Replayer(new, serving.version, signature, records, silent, config.health, config.request_timeout)

@@ -6,6 +6,8 @@ from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import Any, TypedDict, Unpack
 
+import msgspec
+
 from idunno.base.errors import IdunnoError
 from idunno.base.text import join_notes
 from idunno.client import compat
@@ -29,7 +31,7 @@ from idunno.features.schedules.api import (
 from idunno.features.schedules.core.cron import step_note
 from idunno.jobs.datasets.pieces import options_of
 from idunno.scheduler.api.calls import GET_JOB, GetJob, JobInfo
-from idunno.wire.calls import A, Empty, Method, Q
+from idunno.wire.calls import Empty, Method
 
 
 class DatasetOptions(TypedDict, total=False):
@@ -160,6 +162,6 @@ async def _warn_of_withheld(client: Base, spec: ScheduleSpec) -> None:
         log.warning("schedule %s: %s", spec.name, note)
 
 
-async def _call(client: Base, method: Method[Q, A], request: Q) -> A:
+async def _call[Q: msgspec.Struct, A: msgspec.Struct](client: Base, method: Method[Q, A], request: Q) -> A:
     with compat.needs_version_7("schedules"):
         return await client._call(method, request)

@@ -13,7 +13,7 @@ import logging
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Final, TypeAlias
+from typing import Final
 
 from idunno.base.errors import PermissionDenied, Unauthenticated
 from idunno.gateway.access.core.forwarding import is_marked_remote
@@ -31,9 +31,9 @@ log = logging.getLogger("idunno.gateway")
 KEY_HINT: Final = "create a key with `idunno token new --http NAME`, and send it as `Authorization: Bearer KEY`"
 PROXY_HEADERS: Final = ("origin", "sec-fetch-", "via", "forwarded", "x-forwarded-", "x-real-ip")
 """Header prefixes of browsers and proxies. Such a request may come from anyone."""
-OwnUser: TypeAlias = Callable[[tuple[str, int], tuple[str, int]], Actor | None]
+type OwnUser = Callable[[tuple[str, int], tuple[str, int]], Actor | None]
 """Takes a connection's client and server address: connection_user.own_user."""
-KeyOf: TypeAlias = Callable[[Request, float], KeyState]
+type KeyOf = Callable[[Request, float], KeyState]
 """Takes a request and the time: Access.key."""
 
 

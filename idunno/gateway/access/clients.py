@@ -11,7 +11,7 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 from idunno.base.errors import Exhausted, IdunnoError, InternalError, InvalidArgument, Unavailable
 from idunno.base.ids import check_file_name
@@ -33,7 +33,7 @@ CONNECTIONS_MAX: Final = 64
 """Concurrent connections to the node, per HTTP address."""
 
 
-Connect: TypeAlias = Callable[[messages.Connect, float], Awaitable["Connection"]]
+type Connect = Callable[[messages.Connect, float], Awaitable["Connection"]]
 """Connects to the node as that user or key, within a timeout."""
 
 

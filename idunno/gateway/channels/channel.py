@@ -16,7 +16,7 @@ import random
 from collections import deque
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from operator import attrgetter
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 import msgspec
 
@@ -84,7 +84,7 @@ _DEADLINE, _FILE = attrgetter("deadline"), attrgetter("content.content")
 _INPUTS, _ROWS = attrgetter("content.inputs"), attrgetter("content.rows")
 
 
-Reply: TypeAlias = Callable[[Predicted, Sequence[Bytes]], None]
+type Reply = Callable[[Predicted, Sequence[Bytes]], None]
 
 
 class RelayedRequest(InferenceRequest):

@@ -12,7 +12,7 @@ import secrets
 import socket
 import ssl
 from collections.abc import Callable, Collection
-from typing import Final, TypeAlias
+from typing import Final
 
 from idunno.base.os_errors import reason
 from idunno.base.tasks import Tasks
@@ -34,7 +34,7 @@ UNAUTHENTICATED_MAX: Final = 256
 SILENT_S: Final = 15.0
 """A peer pings while it has tunnels. After one or two such intervals without a ping, they end."""
 
-FindTunnels: TypeAlias = Callable[[int], Tunnels | None]
+type FindTunnels = Callable[[int], Tunnels | None]
 """Those of the local channel with this number."""
 
 

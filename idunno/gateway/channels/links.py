@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Sequence
-from typing import Final, Protocol, TypeAlias, cast
+from typing import Final, Protocol, cast
 
 import msgspec
 
@@ -54,7 +54,7 @@ class Ping(msgspec.Struct, frozen=True, tag="ping"):
     """The accepting peer echoes it."""
 
 
-Message: TypeAlias = Ticket | ProcessList | Ping | Predict | Predicted | TunnelFrame
+type Message = Ticket | ProcessList | Ping | Predict | Predicted | TunnelFrame
 _DECODER: Final[msgspec.msgpack.Decoder[Message]] = msgspec.msgpack.Decoder(Message)
 _decode: Final = message_decoder(_DECODER.decode, "a message from another gateway")
 

@@ -5,7 +5,7 @@
 # Rule 2: a gateway stores nothing, so it is sent everything again when it starts.
 from __future__ import annotations
 
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -437,7 +437,7 @@ class Predicted(msgspec.Struct, frozen=True, tag="predicted"):
     """With `code`: the batch has certainly not reached a process."""
 
 
-FromNode: TypeAlias = (
+type FromNode = (
     Listen
     | ServeDomain
     | ValidKeys
@@ -458,7 +458,7 @@ FromNode: TypeAlias = (
     | Predict
     | Predicted
 )
-FromGateway: TypeAlias = (
+type FromGateway = (
     ChannelFree
     | ClosedIfIdle
     | Connect

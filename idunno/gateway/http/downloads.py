@@ -7,7 +7,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import Final, TypeAlias
+from typing import Final
 
 from idunno.base.errors import Cancelled, InvalidArgument
 from idunno.gateway.http.heads import HTTP_1_0
@@ -17,7 +17,7 @@ PIECE_BYTES: Final = 128 * 1024
 """Converted and sent in one turn of the loop: about a millisecond."""
 CONTENT_TYPE: Final = b"application/octet-stream"
 
-Send: TypeAlias = Callable[[bytes], Awaitable[None]]
+type Send = Callable[[bytes], Awaitable[None]]
 """Raises Cancelled if the client has left. The connection's timeout limits its wait."""
 
 

@@ -6,7 +6,7 @@ import html
 import logging
 from collections.abc import Callable, Mapping
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -202,8 +202,8 @@ class Request:
         self.body = body
 
 
-Handler: TypeAlias = Callable[[Request], None]
-Router: TypeAlias = Callable[[Request], Handler]
+type Handler = Callable[[Request], None]
+type Router = Callable[[Request], Handler]
 """Called when the headers have arrived, before its body is read. Raises IdunnoError to refuse
 the request."""
 

@@ -3,7 +3,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 from urllib.parse import unquote
 
 from idunno.gateway.http.encodings import decompressing
@@ -23,7 +23,7 @@ FOR_METRICS: Final = frozenset({http_keys.METRICS})
 FOR_CALLERS: Final = FOR_PREDICT | FOR_JOBS
 """For the routes that list and describe models."""
 
-Action: TypeAlias = Callable[..., None]
+type Action = Callable[..., None]
 """Takes the request, and the parts of its path that have a name."""
 
 

@@ -9,7 +9,7 @@ import logging
 import os
 import ssl
 from collections.abc import Callable, Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
 from idunno.base.descriptors import closing_descriptor, write
 from idunno.base.memory_files import memory_file
@@ -17,7 +17,7 @@ from idunno.wire.certificates import fingerprint, make_ca
 
 log = logging.getLogger("idunno.gateway")
 
-Protocols: TypeAlias = tuple[str, ...]
+type Protocols = tuple[str, ...]
 """Those that a handshake offers, the preferred first."""
 HTTP_1: Final = ("http/1.1",)
 HTTP_2: Final = ("h2",)

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
-from typing import Any, Final, Generic, Literal, Protocol, TypeVar, cast
+from typing import Any, Final, Literal, Protocol, cast
 
 import h2.errors
 import h2.events
@@ -45,10 +45,7 @@ class Stream(Protocol):
     unsent: memoryview
 
 
-S = TypeVar("S", bound=Stream)
-
-
-class Http2Connection(asyncio.Protocol, Generic[S]):
+class Http2Connection[S: Stream](asyncio.Protocol):
     """A subclass makes the streams, and handles their events."""
 
     def __init__(self, site: Site, streams_max: int) -> None:

@@ -11,8 +11,8 @@ import msgspec
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import join_notes
 from idunno.gateway.inference.core import parameters
-from idunno.gateway.inference.core.parameters import Content, Declared, declared_by
-from idunno.gateway.inference.core.request import Body, ModelRoute
+from idunno.gateway.inference.core.parameters import Declared, declared_by
+from idunno.gateway.inference.core.request import Body, ModelRoute, PackedRows
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.models import envelopes, request_fields
 from idunno.models.signature import Signature
@@ -39,7 +39,7 @@ def of_query(target: bytes) -> dict[str, Any]:
     }
 
 
-def attach(
+def attach[Content: Body | PackedRows](
     service: InferenceService, endpoint: ModelEndpoint, content: Content, offered: Mapping[str, Any]
 ) -> tuple[Content, str]:
     """The content with its parameters, and a note on ignored ones. Raises InvalidArgument,
@@ -63,7 +63,7 @@ def _ignored_by_encoder(body: bytes, signature: Signature) -> str:
         return ""
     try:
         rows = msgspec.json.decode(body)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):  # the readers say what it is
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:  # the readers say what it is
         return ""
     records = [row for row in (rows if isinstance(rows, list) else [rows]) if isinstance(row, dict)]
     for record in records:

@@ -148,7 +148,7 @@ class WebClientRequest(ClientRequest):
             return None
         try:
             return Body(msgspec.json.encode([msgspec.json.decode(body.content)]), "json")
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):  # a form or a file
+        except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:  # a form or a file
             return None
 
     def _compare(self, rollout: Plan, row: Body | None, output: Outputs | None, seconds: float | None) -> None:

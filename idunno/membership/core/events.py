@@ -1,8 +1,6 @@
 # The inputs and outputs of the detector's core, as small frozen values.
 from __future__ import annotations
 
-from typing import TypeAlias
-
 import msgspec
 
 from idunno.base.ids import NodeId
@@ -143,5 +141,5 @@ class Announced(msgspec.Struct, frozen=True):
     answered: int
 
 
-Input: TypeAlias = Tick | Received | TcpProbed | NotExchanged | Doubt | Seeds | Forget | Announce
-Output: TypeAlias = Send | ProbeTcp | Exchange | Changed | Announced
+type Input = Tick | Received | TcpProbed | NotExchanged | Doubt | Seeds | Forget | Announce
+type Output = Send | ProbeTcp | Exchange | Changed | Announced

@@ -10,7 +10,7 @@
 from __future__ import annotations
 
 import enum
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Any, Final
 
 import msgspec
 
@@ -182,7 +182,7 @@ class WholeList(msgspec.Struct, frozen=True, omit_defaults=True, rename=_KEYS):
     rumors: Annotated[tuple[Rumor, ...], msgspec.Meta(max_length=LIST_MAX)] = ()
 
 
-Message: TypeAlias = Ping | Ack | PingReq | Relayed | Gossip
+type Message = Ping | Ack | PingReq | Relayed | Gossip
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _DECODER: Final[msgspec.msgpack.Decoder[Any]] = msgspec.msgpack.Decoder(Message)

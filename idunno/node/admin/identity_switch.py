@@ -178,7 +178,7 @@ def _put_in_place(directory: Path, place: Path, plan: Plan, step: Step) -> None:
 def _plan(path: Path) -> Plan | None:
     try:
         plan = msgspec.json.decode(path.read_bytes(), type=Plan)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise Corrupt(f"{path} is damaged ({error}): move {path.parent} away, then run this again") from None

@@ -202,7 +202,7 @@ def _newcomer(directory: Path, ca_fingerprint: bytes) -> Newcomer:
         before = msgspec.json.decode(path.read_bytes(), type=Newcomer)
         if before.ca_fingerprint == ca_fingerprint:
             return before
-    except (FileNotFoundError, msgspec.MsgspecError, UnicodeDecodeError):
+    except FileNotFoundError, msgspec.MsgspecError, UnicodeDecodeError:
         pass  # then the cluster cannot know of a node either
     node = new_node_id()
     key_pem, csr_pem = make_key_and_csr(node)

@@ -24,7 +24,7 @@ from idunno.node.directory.identity import load_identity
 from idunno.node.members.self_fencing import has_left
 from idunno.node.services.announcements import to_terminal
 from idunno.node.system.cores import usable_cores
-from idunno.wire.calls import A, Method, Q
+from idunno.wire.calls import Method
 from idunno.wire.rpc import connect_unix
 
 READY_TIMEOUT_S: Final = 60.0
@@ -193,7 +193,9 @@ async def view_of(node: Path) -> NodeView | IdunnoError:
         return error
 
 
-async def ask(node: Path, method: Method[Q, A], request: Q, timeout_s: float = CALL_S) -> A:
+async def ask[Q: msgspec.Struct, A: msgspec.Struct](
+    node: Path, method: Method[Q, A], request: Q, timeout_s: float = CALL_S
+) -> A:
     """Call the node of this directory. Raises what the call does."""
     async with await connect_unix(str(node / "node.sock"), timeout_s=timeout_s) as connection:
         return await connection.call(method, request, timeout_s=timeout_s)

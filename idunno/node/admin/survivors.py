@@ -105,7 +105,7 @@ async def _head(disk: ReadOnlyDisk) -> files.Head | None:
 def _boot(directory: Path) -> int:
     try:
         return int((directory / BOOT_FILE).read_text())
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return 0
 
 

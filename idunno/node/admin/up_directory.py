@@ -62,7 +62,7 @@ def half_made(directory: Path) -> frozenset[str]:
     """
     try:
         names = (directory / UNFINISHED_FILE).read_text().split()
-    except (FileNotFoundError, NotADirectoryError, UnicodeDecodeError):
+    except FileNotFoundError, NotADirectoryError, UnicodeDecodeError:
         return frozenset()
     return frozenset(name for name in names if re.fullmatch("n[0-9]+", name) and _is_ours(directory / name))
 

@@ -158,7 +158,7 @@ def _key_faults(directory: Path) -> Iterator[tuple[str, str]]:
     else:
         try:
             own.verify_directly_issued_by(authority)
-        except (ValueError, TypeError, InvalidSignature):
+        except ValueError, TypeError, InvalidSignature:
             yield f"{directory / 'node.pem'} was not signed by the CA of ca.pem", restore
     keys = [directory / name for name in ("node.key", "cluster.key", "ca.key", "secrets.key")]
     if open_keys := [str(key) for key in keys if key.exists() and key.stat().st_mode & 0o077]:
@@ -176,7 +176,7 @@ def _certificate_of(path: Path, key: Path | None) -> x509.Certificate:
         public = serialization.load_pem_private_key(key.read_bytes(), None).public_key()
     except OSError as error:
         raise ValueError(f"{reading} cannot be read: {reason(error)}") from None
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise ValueError(f"{reading} is damaged, or needs a password") from None
     if public != certificate.public_key():
         raise ValueError(f"{key} is not the key of {path}")

@@ -60,7 +60,7 @@ def has_died(directory: Path) -> bool:
         with open(directory / PID_FILE, "rb") as file:
             fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
             return bool(file.read(1))
-    except (FileNotFoundError, BlockingIOError):  # it has never run, or it runs
+    except FileNotFoundError, BlockingIOError:  # it has never run, or it runs
         return False
 
 
@@ -70,7 +70,7 @@ def running_nodes() -> list[Path]:
     for pid in _lock_holders():
         try:
             files = [os.readlink(f"/proc/{pid}/fd/{name}") for name in os.listdir(f"/proc/{pid}/fd")]
-        except (FileNotFoundError, ProcessLookupError, PermissionError):  # it ended, or is another user's
+        except FileNotFoundError, ProcessLookupError, PermissionError:  # it ended, or is another user's
             continue
         found |= {Path(file).parent for file in files if os.path.basename(file) == PID_FILE}
     return sorted(node for node in found if (holder := find_holder(node)) is not None and holder.pid is not None)
@@ -126,7 +126,7 @@ def _opened(pid: int) -> Iterator[int | None]:
     """Open `/proc/PID`. The descriptor refers to this process even if its PID is reused."""
     try:
         process = os.open(f"/proc/{pid}", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         yield None
         return
     try:
@@ -140,14 +140,14 @@ def _holds(process: int, path: Path) -> bool:
     try:
         wanted = path.stat()
         files = os.open("fd", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=process)
-    except (FileNotFoundError, ProcessLookupError, PermissionError):
+    except FileNotFoundError, ProcessLookupError, PermissionError:
         return False
     try:
         for name in os.listdir(files):
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it was closed in between
                 if os.path.samestat(os.stat(name, dir_fd=files), wanted) and _locks(process, name):
                     return True
-    except (FileNotFoundError, ProcessLookupError, PermissionError):  # the process ended in between
+    except FileNotFoundError, ProcessLookupError, PermissionError:  # the process ended in between
         return False
     finally:
         os.close(files)

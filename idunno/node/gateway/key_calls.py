@@ -6,7 +6,7 @@ handlers then keep the key to its own jobs and uploads, as they do for any user.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.names import input_of, job_of
@@ -21,8 +21,8 @@ from idunno.sdfs.core import api as files
 from idunno.wire.calls import Method
 from idunno.wire.http_keys import FEEDBACK, GRANTS, JOBS, METRICS, PREDICT, Rights
 
-Rule: TypeAlias = Callable[[Any, Rights, ClusterStateMachine], bool]
-Rules: TypeAlias = dict[Method[Any, Any], Rule]
+type Rule = Callable[[Any, Rights, ClusterStateMachine], bool]
+type Rules = dict[Method[Any, Any], Rule]
 
 
 def check_call(

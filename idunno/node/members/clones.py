@@ -20,7 +20,7 @@ from idunno.coordinator.leader.voter_policy import VOTERS_MAX
 from idunno.coordinator.messages import KNOWS
 from idunno.node.directory.config import parse_address
 from idunno.node.members.known_members import MemberDirectory
-from idunno.wire.calls import A, Call, Empty, Method, Q, Registrar, Role
+from idunno.wire.calls import Call, Empty, Method, Registrar, Role
 from idunno.wire.rpc import connect_tcp
 
 log = logging.getLogger("idunno.node")
@@ -80,7 +80,9 @@ class CloneGuard:
             for task in calls:
                 task.cancel()
 
-    async def _ask(self, member: MemberAddress, method: Method[Q, A], request: Q) -> A | None:
+    async def _ask[Q: msgspec.Struct, A: msgspec.Struct](
+        self, member: MemberAddress, method: Method[Q, A], request: Q
+    ) -> A | None:
         """None if the call fails. The pool would back off, and never dial this node itself."""
         try:
             async with await connect_tcp(*parse_address(member.address), self._tls, timeout_s=ASK_S) as connection:

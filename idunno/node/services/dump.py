@@ -134,7 +134,7 @@ class DumpService:
         """The last whole lines of the node's log."""
         try:
             file = await self._node.disk.open(LOG_PATH)
-        except (NotFound, IdunnoError):
+        except NotFound, IdunnoError:
             return b""
         try:
             size = await file.size()

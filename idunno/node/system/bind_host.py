@@ -26,7 +26,7 @@ def bind_host(host: str) -> str:
         return host
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return host  # binding it fails too, and reports why
     addresses = [ip_address(one[4][0]) for one in found]
     if not any(one.is_loopback or one.is_link_local for one in addresses):

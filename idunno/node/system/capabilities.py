@@ -10,9 +10,8 @@ import os
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
-T = TypeVar("T")
 _STATUS: Final = Path("/proc/self/status")
 _VERSION_3: Final = 0x20080522  # <linux/capability.h>
 _NET_BIND_SERVICE: Final = 1 << 10
@@ -42,6 +41,6 @@ def confine_capabilities() -> None:
         call("capset")
 
 
-def with_bind_capability(work: Callable[[], T]) -> T:
+def with_bind_capability[T](work: Callable[[], T]) -> T:
     """Run `work`, which must not block, in the thread that has the capability if any has."""
     return _binder.submit(work).result()

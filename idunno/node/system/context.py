@@ -6,6 +6,8 @@ import random
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
+import msgspec
+
 from idunno.base.disk import Disk
 from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
@@ -16,7 +18,7 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.membership.core.messages import MemberView
 from idunno.sdfs.client.file_client import FileClient
 from idunno.sdfs.core.block_id import Offload
-from idunno.wire.calls import A, Method, Peers, Q
+from idunno.wire.calls import Method, Peers
 from idunno.wire.fan_out import ask_all
 from idunno.wire.server import Server
 from idunno.worker.hosting.channels import ProcessChannels
@@ -49,7 +51,7 @@ class NodeContext:
         """State machine time, in seconds."""
         return self.now_ms() / 1000
 
-    async def call_all(
+    async def call_all[Q: msgspec.Struct, A: msgspec.Struct](
         self, nodes: Iterable[NodeId], method: Method[Q, A], request: Q, *, timeout_s: float
     ) -> tuple[dict[NodeId, A], dict[NodeId, IdunnoError]]:
         """Send the same request to these nodes at once. Returns their responses, and the errors."""

@@ -15,7 +15,7 @@ import os
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Final, ParamSpec, TypeVar
+from typing import Final
 
 from idunno.base.descriptors import (
     O_DIRECT,
@@ -35,9 +35,6 @@ from idunno.base.errors import Corrupt, DiskFailed, IdunnoError, NotFound
 from idunno.base.os_errors import naming, reason
 from idunno.node.system.sync_latency import BYTES_MAX, SyncLatency
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
 MUCH_BYTES: Final = 64 * 1024
 """Writes of at least this size start writeback at once. Otherwise a sync may find 64 MiB of dirty
 pages and block the log's syncs for a second."""
@@ -54,7 +51,7 @@ class ThreadOffload:
     def __init__(self, threads: int, name: str) -> None:
         self._pool = ThreadPoolExecutor(threads, thread_name_prefix=name)
 
-    async def __call__(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def __call__[**P, T](self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         if kwargs:
             raise AssertionError("offload takes positional arguments only")
         return await asyncio.get_running_loop().run_in_executor(self._pool, function, *args)
@@ -92,7 +89,7 @@ class RealFile:
         # another file, and the thread would use that one.
         self._in_use = threading.Lock()
 
-    async def _do(self, what: str, function: Callable[[], T]) -> T:
+    async def _do[T](self, what: str, function: Callable[[], T]) -> T:
         if self._descriptor < 0:
             raise AssertionError(f"{self._path} is closed")
         try:
@@ -114,7 +111,7 @@ class RealFile:
         finally:
             self._in_use.release()
 
-    def _use(self, function: Callable[[], T]) -> T:
+    def _use[T](self, function: Callable[[], T]) -> T:
         with self._in_use:
             return function()
 
@@ -222,7 +219,7 @@ class RealDisk:
             raise AssertionError(f"{path!r} is not inside the data directory")
         return os.path.join(self._root, path)
 
-    async def _do(self, what: str, path: str, function: Callable[[], T]) -> T:
+    async def _do[T](self, what: str, path: str, function: Callable[[], T]) -> T:
         try:
             return await self._offload(function)
         except OSError as error:

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 from blake3 import blake3
 from packaging.utils import canonicalize_version
@@ -42,7 +42,7 @@ _NEEDS_REPOSITORY: Final = {
     ".dvc": r"(?i)not inside of a DVC repo",
 }
 
-WhyPrivate: TypeAlias = Callable[[str, Path], str]
+type WhyPrivate = Callable[[str, Path], str]
 """Takes a file's name and path, and returns why this deploy must leave it out, or ""."""
 
 

@@ -6,11 +6,11 @@ import posixpath
 import re
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from idunno.planner.compose.values import EMPTY, Unreadable, Value
 
-Definition: TypeAlias = dict[str, Any]
+type Definition = dict[str, Any]
 """A mapping of a Compose file, whose scalars are Values or None."""
 
 _REPLACED_WHOLE: Final = ("command", "entrypoint", "test")

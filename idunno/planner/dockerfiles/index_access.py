@@ -158,7 +158,7 @@ def _logins(project: Project, file: str, urls: str) -> dict[str, tuple[str, str]
         }
     except FileNotFoundError:
         pass
-    except (netrc.NetrcParseError, OSError, UnicodeDecodeError):  # its text may quote a password
+    except netrc.NetrcParseError, OSError, UnicodeDecodeError:  # its text may quote a password
         project.notes.append(f"the build does without {file}, which cannot be read")
     written = {(host, unquote(user), unquote(word)) for user, word, host in _LOGIN.findall(urls)}
     for host, user, word in sorted(written):

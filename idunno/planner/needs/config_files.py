@@ -55,5 +55,5 @@ def _content(path: Path) -> object:
         if path.suffix == ".toml":
             return tomllib.loads(text)
         return json.loads(text) if path.suffix == ".json" else yaml.safe_load(text)
-    except (OSError, ValueError, RecursionError, configparser.Error, yaml.YAMLError):
+    except OSError, ValueError, RecursionError, configparser.Error, yaml.YAMLError:
         return None

@@ -11,7 +11,7 @@ import ast
 import posixpath
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Final, NamedTuple, TypeAlias, TypeGuard, TypeVar
+from typing import Final, NamedTuple, TypeGuard
 
 from idunno.models.kinds.code_paths import UNKNOWN
 from idunno.models.kinds.syntax_trees import any_tree_of, nodes_of, walk
@@ -35,8 +35,7 @@ _RETURNED: Final = "return"
 """Among a function's names, where no variable can have it."""
 _FALSE_WORDS: Final = ("", "0", "false", "no", "off")
 
-T = TypeVar("T")
-Values: TypeAlias = list[object]
+type Values = list[object]
 """What an expression may be: constants, dicts of Values, and `...` for what is not known. A string
 has UNKNOWN for each part that is not."""
 
@@ -166,7 +165,7 @@ def _parsed(code: Code, module: str) -> ast.Module:
     path = code.files[module]
     try:
         return any_tree_of(path) if path.stat().st_size <= TEXT_BYTES_MAX else ast.Module([], [])
-    except (SyntaxError, ValueError, RecursionError):  # the app's start reports that
+    except SyntaxError, ValueError, RecursionError:  # the app's start reports that
         return ast.Module([], [])
 
 
@@ -383,7 +382,7 @@ class _Settings:
         is_known = others == [None] or UNKNOWN not in "".join(_strings([value, *others]))
         return [(value in others) != is_negated] if is_known and ... not in (value, *others) else [...]
 
-    def _branches(self, test: ast.expr, if_true: T, if_false: T) -> list[T]:
+    def _branches[T](self, test: ast.expr, if_true: T, if_false: T) -> list[T]:
         """Those that may be taken."""
         values = self._values(test)
         truths = {True, False} if ... in values else set(map(_is_true, values))

@@ -478,7 +478,7 @@ def _names_packages(file: Path, app: Path) -> bool:
             if listing.lock and (listing.groups or listing.extras):
                 return True
             listed = [one for one in listing.packages(listing.select(file, (), ())) if one.requirement != INDEX]
-    except (InvalidArgument, OSError):  # reported if the file is used
+    except InvalidArgument, OSError:  # reported if the file is used
         return True
     paths = [one.source for one in listed if isinstance(one.source, Path) and one.requirement not in INCLUDES]
     return len(listed) > len(paths) or any(path.suffix == ".whl" for path in paths)

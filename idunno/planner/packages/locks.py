@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from urllib.parse import unquote, urljoin
 
 from idunno.base.errors import InvalidArgument
@@ -35,7 +35,7 @@ from idunno.planner.packages.package_lists import (
 )
 from idunno.planner.packages.selection import FALSE, MAIN, Listed, PackageList, Selection
 
-Edge: TypeAlias = tuple[int, Sequence[str], Sequence[str]]
+type Edge = tuple[int, Sequence[str], Sequence[str]]
 """A dependency: the position of a package in its file, its extras, and markers."""
 EDGES_MAX: Final = 100_000
 """Markers can multiply the paths to a package. A lock of 500 packages has a few thousand."""

@@ -288,6 +288,6 @@ def _is_expression(text: str) -> bool:
         node = ast.parse(text, mode="eval").body
         if isinstance(node, ast.Call):
             ast.literal_eval(ast.List([*node.args, *(one.value for one in node.keywords)]))
-    except (SyntaxError, ValueError, TypeError, RecursionError, MemoryError):
+    except SyntaxError, ValueError, TypeError, RecursionError, MemoryError:
         return False
     return _dotted(node.func if isinstance(node, ast.Call) else node)[:1].isidentifier()

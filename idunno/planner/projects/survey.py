@@ -9,24 +9,18 @@ from collections.abc import Callable, Hashable, Iterator, Mapping
 from contextlib import contextmanager
 from copy import copy
 from functools import wraps
-from typing import Concatenate, Final, ParamSpec, Protocol, TypeVar, cast
+from typing import Concatenate, Final, Protocol, cast
 
 from idunno.models.kinds.survey_cache import CURRENT, SurveyCache
 
 FACTS_MAX: Final = 20_000
 """Of one folder. Further ones are computed each time."""
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
 
 class Surveyed(Protocol):
     """A `Folder`, whose module would slow `import idunno`."""
 
     facts: dict[Hashable, object]
-
-
-F = TypeVar("F", bound=Surveyed)
 
 
 @contextmanager
@@ -41,7 +35,7 @@ def surveying() -> Iterator[None]:
         CURRENT.reset(token)
 
 
-def in_this_survey(function: Callable[P, T]) -> Callable[P, T]:
+def in_this_survey[**P, T](function: Callable[P, T]) -> Callable[P, T]:
     """The function for `in_thread`, which gives it a new context."""
     survey = CURRENT.get()
 
@@ -52,7 +46,7 @@ def in_this_survey(function: Callable[P, T]) -> Callable[P, T]:
     return joined
 
 
-def per_folder(function: Callable[Concatenate[F, P], T]) -> Callable[Concatenate[F, P], T]:
+def per_folder[F: Surveyed, **P, T](function: Callable[Concatenate[F, P], T]) -> Callable[Concatenate[F, P], T]:
     """Computes a result once for a folder and equal arguments, which are hashable or mappings.
     Each caller gets a shallow copy, and must not change its items."""
 

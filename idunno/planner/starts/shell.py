@@ -5,11 +5,11 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Iterator, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from idunno.models.hosted.variables import LINE_LENGTH_MAX
 
-Words: TypeAlias = tuple[str, ...]
+type Words = tuple[str, ...]
 
 LINES_MAX: Final = 2000
 ASSIGNMENT: Final = re.compile(r"([A-Za-z_]\w*)=(.*)", re.DOTALL)

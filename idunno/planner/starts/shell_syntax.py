@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections import deque
 from collections.abc import Iterator
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from idunno.planner.starts.shell import SUBSTITUTION, Words
 
@@ -70,7 +70,7 @@ class Function(NamedTuple):
     body: Node
 
 
-Node: TypeAlias = Simple | Block | Chain | Not | If | Function
+type Node = Simple | Block | Chain | Not | If | Function
 
 
 class ShellSyntaxError(ValueError):

@@ -12,7 +12,7 @@ import re
 import shlex
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Final, TypeAlias
+from typing import Final
 
 from idunno.models.hosted.variables import LINE_LENGTH_MAX, expanded
 from idunno.planner.starts.conditions import TESTS, Scope, all_of, any_of, negated
@@ -32,7 +32,7 @@ _SHELLS: Final = ("sh", "bash", "ash", "dash", "zsh", "source", ".")
 _WRAPPERS: Final = ("exec", "env", "nohup", "tini", "dumb-init", "--")
 _ALL_ARGUMENTS: Final = ("$@", "${@}", "$*")
 
-ScriptReader: TypeAlias = Callable[[str], tuple[str, str] | None]
+type ScriptReader = Callable[[str], tuple[str, str] | None]
 """Takes a path, and returns the name and text of the project's shell script there."""
 
 

@@ -50,7 +50,7 @@ def take(source: str, target: str, size: int) -> bool:
     unless it is a plain file of that size."""
     try:
         os.rename(source, target)
-    except (FileNotFoundError, NotADirectoryError, PermissionError):
+    except FileNotFoundError, NotADirectoryError, PermissionError:
         return False
     found = os.lstat(target)
     if stat.S_ISREG(found.st_mode) and found.st_size == size and found.st_mode & stat.S_IRUSR:

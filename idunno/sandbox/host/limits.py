@@ -94,7 +94,7 @@ async def exceeded_limit(
     while True:
         try:
             before, (ticks, resident, threads) = ticks, _usage(pid)
-        except (FileNotFoundError, ProcessLookupError, KeyError):
+        except FileNotFoundError, ProcessLookupError, KeyError:
             # Without its first thread a process shows no memory, so it must not go on.
             return ""
         except OSError:  # the node has no descriptor left now
@@ -148,7 +148,7 @@ def memory_of(pid: int) -> int:
     """The bytes that a process has allocated; 0 if it is exiting. Raises OSError."""
     try:
         return _usage(pid)[1]
-    except (FileNotFoundError, ProcessLookupError, KeyError):
+    except FileNotFoundError, ProcessLookupError, KeyError:
         return 0
 
 

@@ -14,7 +14,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from idunno.base import tasks
 from idunno.base.tasks import until_beat_s
@@ -32,8 +32,6 @@ GROWTH_S: Final = 5.0
 """Growth is measured over one to two times this."""
 EXIT_S: Final = 1.0
 """How long a killed process gets to return its memory, before another is chosen."""
-
-P = TypeVar("P")
 
 
 class Guarded(Protocol):
@@ -54,7 +52,7 @@ def reserve_of(usable: int) -> int:
     return min(RESERVE_MAX, usable * RESERVE_PERCENT // 100)
 
 
-def choose_victim(sizes: Mapping[P, int], before: Mapping[P, int], *, usable: int, growth_min: int) -> P | None:
+def choose_victim[P](sizes: Mapping[P, int], before: Mapping[P, int], *, usable: int, growth_min: int) -> P | None:
     """Rule 2. `before`: the sizes some seconds ago."""
     grown = {process: size - before.get(process, 0) for process, size in sizes.items()}
     if max(grown.values(), default=0) >= growth_min:

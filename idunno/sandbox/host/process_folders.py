@@ -12,7 +12,7 @@ import os
 import threading
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from idunno.base.tasks import in_thread
 from idunno.sandbox.child.packages import LIBRARIES
@@ -29,8 +29,6 @@ TURN_S: Final = 120.0
 _THIS_RUN: Final = os.urandom(4).hex()
 _NUMBERS: Final = itertools.count(1)
 
-T = TypeVar("T")
-
 
 class ProcessFolder:
     """One process's turn at a path. `remove` ends it."""
@@ -40,7 +38,7 @@ class ProcessFolder:
         self.given, self.own = f"{path}/given", f"{path}/{OWN}"  # to read, and to write
         self._in_use, self._is_removed = threading.Lock(), False
 
-    def use(self, work: Callable[[], T]) -> T:
+    def use[T](self, work: Callable[[], T]) -> T:
         """Call it in a thread. That may outlast a cancelled caller, and must not reach the files of
         the next process. Raises OSError."""
         with self._in_use:

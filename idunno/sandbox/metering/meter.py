@@ -9,7 +9,7 @@ from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
-from typing import BinaryIO, Final, NamedTuple, TypeVar
+from typing import BinaryIO, Final, NamedTuple
 
 from idunno.models.hosted.changed_files import has_sources, path_to_keep
 from idunno.models.hosted.companions import is_duckdb_file
@@ -26,8 +26,6 @@ GROWTH_BYTES: Final = 16 * 1024**2
 """After so much growth, shared pages are counted again at once: a fork only looks like growth."""
 _RESIDENT: Final = (b"RssAnon", b"RssShmem", b"VmSwap")
 _PROPORTIONAL: Final = (b"Pss_Anon", b"Pss_Shmem", b"SwapPss")
-
-T = TypeVar("T")
 
 
 class Share(NamedTuple):
@@ -195,13 +193,13 @@ class Meter:
                     with suppress(FileNotFoundError):
                         yield f"{folder.removeprefix(layer)}/{name}", os.lstat(name, dir_fd=descriptor)
 
-    def _of_each(self, measure: Callable[[str], T]) -> list[T]:
+    def _of_each[T](self, measure: Callable[[str], T]) -> list[T]:
         return _measured(
             (f"{self._processes}/{name}" for name in os.listdir(self._processes) if name.isdigit()), measure
         )
 
 
-def _measured(processes: Iterable[str], measure: Callable[[str], T]) -> list[T]:
+def _measured[T](processes: Iterable[str], measure: Callable[[str], T]) -> list[T]:
     """Without those that have ended."""
     results = []
     for process in processes:

@@ -2,7 +2,7 @@
 # changed.
 from __future__ import annotations
 
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 import msgspec
 
@@ -222,7 +222,7 @@ class BatchSize(msgspec.Struct, frozen=True):
     request: str
 
 
-Streaming: TypeAlias = Literal["no", "preferred", "required"]
+type Streaming = Literal["no", "preferred", "required"]
 """With "preferred", an ordinary response comes where a stream is not possible."""
 CHUNK_NOTE: Final = b"chunk"
 """The note of an item of PREDICT whose lines are chunks of a stream, not outputs of rows."""

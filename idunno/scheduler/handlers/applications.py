@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
-from typing import TypeAlias
 
 import msgspec
 
@@ -52,7 +51,7 @@ from idunno.scheduler.handlers.models import check_batch_size
 from idunno.scheduler.state.views import awaited_info, why_not_called
 from idunno.wire.calls import Actor, Call, Empty, Registrar, Role, left_s
 
-_Change: TypeAlias = PutApplication | DeleteApplication | PromoteVersion | ConfigureModel | SetCanaryRule
+type _Change = PutApplication | DeleteApplication | PromoteVersion | ConfigureModel | SetCanaryRule
 
 
 class ApplicationCalls:

@@ -6,14 +6,16 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 
+import msgspec
+
 from idunno.base.errors import NotLeader
 from idunno.coordinator.ports import Cluster, is_forwarded
 from idunno.scheduler.core.common.config import SchedulerConfig
 from idunno.scheduler.leader.leader import SchedulerLeader
 from idunno.scheduler.leader.long_polls import Waiters
-from idunno.wire.calls import A, Call, Method, Q, Registrar, left_s
+from idunno.wire.calls import Call, Method, Registrar, left_s
 
-LeaderHandler = Callable[[Call[Q], float], Awaitable[A]]
+type LeaderHandler[Q: msgspec.Struct, A: msgspec.Struct] = Callable[[Call[Q], float], Awaitable[A]]
 """Responds to a call at the leader, within a timeout in seconds."""
 
 
@@ -26,10 +28,14 @@ class Handlers:
     _waiters: Waiters
     _leading: Callable[[], SchedulerLeader | None]
 
-    def _register_at_leader(self, registrar: Registrar, method: Method[Q, A], handler: LeaderHandler[Q, A]) -> None:
+    def _register_at_leader[Q: msgspec.Struct, A: msgspec.Struct](
+        self, registrar: Registrar, method: Method[Q, A], handler: LeaderHandler[Q, A]
+    ) -> None:
         registrar.register(method, partial(self._at_leader, method, handler))
 
-    async def _at_leader(self, method: Method[Q, A], handler: LeaderHandler[Q, A], call: Call[Q]) -> A:
+    async def _at_leader[Q: msgspec.Struct, A: msgspec.Struct](
+        self, method: Method[Q, A], handler: LeaderHandler[Q, A], call: Call[Q]
+    ) -> A:
         """Run `handler` at the leader, on behalf of the same actor. Use this only for calls that
         may be sent twice. Raises NotLeader."""
         if is_forwarded(call):

@@ -7,7 +7,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Hashable, KeysView
-from typing import Any, TypeAlias
+from typing import Any
 
 from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
@@ -19,7 +19,7 @@ from idunno.wire.calls import Actor, Role
 
 log = logging.getLogger("idunno.scheduler")
 
-Subject: TypeAlias = tuple[Hashable, ...]
+type Subject = tuple[Hashable, ...]
 
 
 class Proposals:

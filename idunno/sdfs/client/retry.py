@@ -14,10 +14,12 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager
 from typing import Final, Protocol
 
+import msgspec
+
 from idunno.base.disk import Buffer
 from idunno.base.errors import DeadlineExceeded, IdunnoError, Unavailable, undecided
 from idunno.wire.attempts import Attempts, may_pass, pause_s
-from idunno.wire.calls import A, Actor, Method, Q, Stream
+from idunno.wire.calls import Actor, Method, Stream
 
 ATTEMPT_S: Final = 10.0
 """For one attempt. After this, another node is asked instead of a frozen one."""
@@ -32,11 +34,11 @@ Waits = Callable[[IdunnoError, float], None]
 class EntryNode(Protocol):
     """Any living node: the part of a Caller by which files are moved. Each request is sent once."""
 
-    async def call(
+    async def call[Q: msgspec.Struct, A: msgspec.Struct](
         self, method: Method[Q, A], request: Q, *, timeout_s: float, body: Buffer = b"", actor: Actor | None = None
     ) -> A: ...
 
-    def open(
+    def open[Q: msgspec.Struct, A: msgspec.Struct](
         self, method: Method[Q, A], request: Q, *, timeout_s: float, actor: Actor | None = None
     ) -> AbstractAsyncContextManager[Stream[A]]: ...
 
@@ -103,7 +105,7 @@ class Asker:
         """Wait before attempt number `attempt` + 1 at something that takes several requests."""
         await asyncio.sleep(min(pause_s(attempt, rng=self._rng), max(0.0, self._end_s - self._loop.time())))
 
-    async def ask(
+    async def ask[Q: msgspec.Struct, A: msgspec.Struct](
         self,
         method: Method[Q, A],
         request: Q,
@@ -153,11 +155,11 @@ class Asker:
             f"{self.what} did not finish in {min(self.timeout_s, patience_s):g} s, {said}; give a longer timeout"
         ) from last
 
-    def lost(self, method: Method[Q, A]) -> bool:
+    def lost[Q: msgspec.Struct, A: msgspec.Struct](self, method: Method[Q, A]) -> bool:
         """Whether a response of this method was lost, and none has come since."""
         return method.name in self._lost
 
-    def doubt(self, method: Method[Q, A], error: IdunnoError) -> None:
+    def doubt[Q: msgspec.Struct, A: msgspec.Struct](self, method: Method[Q, A], error: IdunnoError) -> None:
         """Raises DeadlineExceeded if `error` refuses what may have happened, because a response of
         `method` was lost."""
         if self.lost(method) and undecided(error):

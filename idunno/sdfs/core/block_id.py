@@ -3,15 +3,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from blake3 import blake3
 
 from idunno.base.disk import Buffer
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import BlockId
-
-T = TypeVar("T")
 
 _BLOCK_ID: Final = re.compile(r"[0-9a-f]{64}")
 
@@ -20,7 +18,7 @@ class Offload(Protocol):
     """Runs work elsewhere that would hold up the event loop for more than about a millisecond, and
     waits for it."""
 
-    async def __call__(self, work: Callable[[], T], /) -> T: ...
+    async def __call__[T](self, work: Callable[[], T], /) -> T: ...
 
 
 def block_id(content: Buffer) -> BlockId:

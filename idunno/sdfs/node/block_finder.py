@@ -10,6 +10,8 @@ import logging
 from collections.abc import Sequence
 from typing import Final
 
+import msgspec
+
 from idunno.base.errors import WHEN_LOST, Exhausted, IdunnoError, NoQuorum, Unavailable
 from idunno.base.ids import BlockId, NodeId
 from idunno.coordinator.ports import Coordination
@@ -18,7 +20,7 @@ from idunno.sdfs.core.block_map import LOCATE_BLOCKS_MAX
 from idunno.sdfs.core.messages import COPIED, INVENTORY, LOCATE, PLACE, Copied, Inventory, Locate, Place, PlaceResponse
 from idunno.sdfs.core.placement import draw
 from idunno.wire.attempts import Attempts, may_pass
-from idunno.wire.calls import A, Method, Peers, Q
+from idunno.wire.calls import Method, Peers
 
 log = logging.getLogger("idunno.sdfs")
 
@@ -37,7 +39,9 @@ class Where:
     def __init__(self, me: NodeId, coordinator: Coordination, peers: Peers) -> None:
         self._me, self._coordinator, self._peers = me, coordinator, peers
 
-    async def ask_leader(self, method: Method[Q, A], request: Q, timeout_s: float) -> A:
+    async def ask_leader[Q: msgspec.Struct, A: msgspec.Struct](
+        self, method: Method[Q, A], request: Q, timeout_s: float
+    ) -> A:
         """Ask the current leader, also through an election. After `timeout_s`, raises NoQuorum or
         what the leader raised."""
         loop = asyncio.get_running_loop()

@@ -297,7 +297,7 @@ class DataNode:
             if node != self._me and node not in request.exclude:
                 yield node
 
-    async def _pull(self, node: NodeId, call: Call[ReadBlock], at: int, end: int) -> AsyncGenerator[memoryview, None]:
+    async def _pull(self, node: NodeId, call: Call[ReadBlock], at: int, end: int) -> AsyncGenerator[memoryview]:
         """The bytes [at, end) from one node, in items' sizes. Raises _SourceFailed."""
         try:
             if node == self._me:
@@ -312,7 +312,7 @@ class DataNode:
         except IdunnoError as error:
             raise _SourceFailed(error) from error
 
-    async def _pull_own(self, block: BlockId, at: int, end: int) -> AsyncGenerator[memoryview, None]:
+    async def _pull_own(self, block: BlockId, at: int, end: int) -> AsyncGenerator[memoryview]:
         if block not in self._blocks:
             content = await self._small.get(block)
             if content is None:
@@ -327,9 +327,7 @@ class DataNode:
                 for start in range(0, len(view), BODY_BYTES_MAX):
                     yield view[start : start + BODY_BYTES_MAX]
 
-    async def _pull_remote(
-        self, node: NodeId, call: Call[ReadBlock], at: int, end: int
-    ) -> AsyncGenerator[memoryview, None]:
+    async def _pull_remote(self, node: NodeId, call: Call[ReadBlock], at: int, end: int) -> AsyncGenerator[memoryview]:
         request = ReadBlock(call.request.block, at, end - at, local_only=True)
         timeout_s = max(0.1, call.remaining_s() - 1.0)
         async with self._peers.to(node, Lane.BULK).open(READ_BLOCK, request, timeout_s=timeout_s) as stream:

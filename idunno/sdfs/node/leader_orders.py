@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
-from typing import Final, TypeVar
+from typing import Final
 
 from idunno.base.errors import (
     Conflict,
@@ -45,8 +45,6 @@ from idunno.sdfs.core.messages import (
 from idunno.sdfs.node.keepalive import keeping_alive
 from idunno.sdfs.store.blocks import BlockStore, BlockWriter
 from idunno.wire.calls import Call, Empty, Lane, Peers, Registrar, Stream
-
-T = TypeVar("T")
 
 BARRIER_S: Final = 5.0
 REST_MAX_S: Final = 10.0
@@ -166,7 +164,7 @@ class Orders:
             except (NotFound, Corrupt) as error:
                 lacking.append(source)
                 problems.append(f"{source}: {error}")
-            except (DiskFailed, Exhausted):
+            except DiskFailed, Exhausted:
                 # This node's own disk fails: the leader has to choose another target, or another
                 # time.
                 raise
@@ -200,7 +198,7 @@ class Orders:
         finally:
             await writer.close()
 
-    async def _in_time(self, stream: Stream[Empty], step: Awaitable[T], source: NodeId) -> T:
+    async def _in_time[T](self, stream: Stream[Empty], step: Awaitable[T], source: NodeId) -> T:
         """Raises Unavailable for a source that is busy or whose disk fails, because this node is
         not to blame for that."""
         self._awaits_source = True

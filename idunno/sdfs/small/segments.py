@@ -80,7 +80,7 @@ class Walk:
         self.opened = False
         self._step = PAGE_BYTES  # how far to go on after the next unreadable page
 
-    async def chunks(self) -> AsyncGenerator[tuple[int, bytes, list[Record]], None]:
+    async def chunks(self) -> AsyncGenerator[tuple[int, bytes, list[Record]]]:
         """Yields (where the chunk begins, its bytes, its records with offsets in the chunk). Raises
         NotFound."""
         try:

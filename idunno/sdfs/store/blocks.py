@@ -264,7 +264,7 @@ class BlockStore:
 
     # -- reading -----------------------------------------------------------------------------------
 
-    async def read(self, block: BlockId, offset: int, length: int) -> AsyncGenerator[memoryview, None]:
+    async def read(self, block: BlockId, offset: int, length: int) -> AsyncGenerator[memoryview]:
         """The bytes [offset, offset + length) in pieces of at most READ_BYTES; use under
         `contextlib.aclosing`.
 
@@ -332,7 +332,7 @@ class BlockStore:
         try:
             async for _ in self.read(block, 0, self.size(block)):
                 pass
-        except (Corrupt, NotFound, DiskFailed):
+        except Corrupt, NotFound, DiskFailed:
             return False
         return self.counts(block)
 

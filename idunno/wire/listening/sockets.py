@@ -8,12 +8,10 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 ALL: Final = "::"
 """All addresses of the machine, of both families."""
-
-P = TypeVar("P", bound=asyncio.DatagramProtocol)
 
 
 async def serve_tcp(
@@ -26,7 +24,9 @@ async def serve_tcp(
     return await loop.create_server(protocol, host, port, **options)
 
 
-async def open_udp(protocol: Callable[[], P], host: str, port: int) -> tuple[asyncio.DatagramTransport, P]:
+async def open_udp[P: asyncio.DatagramProtocol](
+    protocol: Callable[[], P], host: str, port: int
+) -> tuple[asyncio.DatagramTransport, P]:
     """Raises OSError if the port is not available."""
     loop = asyncio.get_running_loop()
     if host == ALL:

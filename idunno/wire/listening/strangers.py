@@ -6,13 +6,12 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Collection, Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 from idunno.base.errors import IdunnoError
 
 log = logging.getLogger("idunno.wire")
 
-T = TypeVar("T")
 
 QUIET_S: Final = 60.0
 """The least time between two lines of one kind."""
@@ -24,7 +23,7 @@ def address_of(transport: asyncio.BaseTransport) -> str:
     return str(name[0]) if isinstance(name, tuple) else ""
 
 
-def to_displace(addresses: Mapping[T, str], newcomer: str | None, busy: Collection[T] = ()) -> T | None:
+def to_displace[T](addresses: Mapping[T, str], newcomer: str | None, busy: Collection[T] = ()) -> T | None:
     """Which connection makes room for one from the address `newcomer`. None: no connection does.
 
     `addresses` has the connections, oldest first. It is the oldest idle one of the address that has

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from typing import Final, NoReturn, TypeVar
+from typing import Final, NoReturn
 
 from idunno.base.errors import DecodeError, ModelFailed, NotReady
 from idunno.ipc import control
@@ -49,8 +49,6 @@ IMPORT: Final = "import its libraries"
 LOAD: Final = "load"
 TASK: Final = "finish a task"
 
-A = TypeVar("A", bound=Response)
-
 
 class Exchange:
     """The requests and responses on the pipes of one process. Its methods raise as Runner's do.
@@ -67,7 +65,7 @@ class Exchange:
             await self.fail_protocol(f"its first message was {type(response).__name__}")
         self._process.step("ready")
 
-    async def call(self, request: Request, kind: type[A], what: str, timeout_s: float) -> A:
+    async def call[A: Response](self, request: Request, kind: type[A], what: str, timeout_s: float) -> A:
         return await self._expect(kind, request, await self._ask(request, what, timeout_s, timeout_s))
 
     async def call_in_turns(self, step: Request, next_turn: NextTurn, timeout_s: float) -> TaskResult:
@@ -103,7 +101,7 @@ class Exchange:
         self._process.step("called")
         try:
             self._process.stdin.write(control.encode(request))
-        except (BrokenPipeError, ConnectionResetError):
+        except BrokenPipeError, ConnectionResetError:
             await self.fail_as_dead()
         began_s = self._now_s()
         response = await self._await_response(what, timeout_s, left_s, stoppable=_is_stoppable(request))
@@ -112,7 +110,7 @@ class Exchange:
         self._process.step("responded")
         return response
 
-    async def _expect(self, kind: type[A], request: Request, response: Response) -> A:
+    async def _expect[A: Response](self, kind: type[A], request: Request, response: Response) -> A:
         if isinstance(response, Refused):
             raise error_of(response)
         if not isinstance(response, kind):
@@ -133,7 +131,7 @@ class Exchange:
             await self._fail_as_slow(what, limit, stoppable=stoppable)
         except DecodeError as error:
             await self.fail_protocol(str(error))
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             await self._yield_to_stop()
             await self.fail_as_dead()
         except asyncio.CancelledError:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, Literal, Protocol, TypeAlias
+from typing import Final, Literal, Protocol
 
 import msgspec
 
@@ -12,8 +12,8 @@ from idunno.models.hosted.devices import Gpu
 ONLINE_MS: Final = 1_000
 """A model that served an online request this recently counts as having tasks."""
 
-Key: TypeAlias = tuple[str, int]  # model, version
-ProcessState: TypeAlias = Literal["standby", "waiting", "starting", "serving", "stopping"]
+type Key = tuple[str, int]  # model, version
+type ProcessState = Literal["standby", "waiting", "starting", "serving", "stopping"]
 
 
 class ProcessRecord(Protocol):

@@ -11,7 +11,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from idunno.ipc.activity import Symptom, path_failure
 
@@ -26,8 +26,6 @@ CURED_S: Final = 300.0
 CRASHES_MIN: Final = 3
 CRASHES_S: Final = 600.0
 
-P = TypeVar("P")
-
 
 def in_words(symptom: Symptom, health_path: str) -> str:
     if symptom.status is not None:
@@ -36,7 +34,7 @@ def in_words(symptom: Symptom, health_path: str) -> str:
     return f"it keeps failing {what} that this version has answered before"
 
 
-class Sickness(Generic[P]):
+class Sickness[P]:
     """The recent history of one version on this worker. P is a process."""
 
     def __init__(self) -> None:

@@ -9,7 +9,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 GROUP_US: Final = 20_000
 """Short enough that a task of another model, or one that is cancelled, notices nothing."""
@@ -21,10 +21,7 @@ class Task(Protocol):
     def cost_us(self) -> int: ...
 
 
-T = TypeVar("T", bound=Task)
-
-
-def grouped_with(first: Task, queued: Sequence[T], slots: int) -> list[T]:
+def grouped_with[T: Task](first: Task, queued: Sequence[T], slots: int) -> list[T]:
     """The tasks to group with `first`. `queued`: tasks of its kind that wait for a slot."""
     left_us, found = GROUP_US - first.cost_us, list[T]()
     if not first.cost_us:

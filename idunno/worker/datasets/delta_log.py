@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import accumulate, takewhile
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -27,10 +27,8 @@ FIRST_ENTRIES: Final = 8
 BATCH_BYTES: Final = 32 * 1024**2
 """Of the entries or footers that are copied at a time."""
 
-T = TypeVar("T")
 
-
-async def open_log(
+async def open_log[T](
     run: Run, folder: str, listed: Mapping[str, Entry], log: Sequence[Entry], result: type[T], change: bytes = b""
 ) -> T:
     """Let a sandboxed process open a copy of the `log` files, and of those that it asks for."""
@@ -123,7 +121,7 @@ async def _open(
         return opened, await disk.read_all(out_path, bytes_max=LOG_BYTES_MAX)
 
 
-async def _decoded(run: Run, folder: str, content: bytes, result: type[T]) -> T:
+async def _decoded[T](run: Run, folder: str, content: bytes, result: type[T]) -> T:
     try:
         return await run.runs.offload(lambda: msgspec.msgpack.decode(content, type=result))
     except msgspec.MsgspecError as error:

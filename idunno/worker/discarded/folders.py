@@ -80,7 +80,7 @@ class SetFolder:
     async def store(self, record: SetRecord) -> None:
         await on_disk(lambda: trees.write_atomically(self.path / RECORD, msgspec.json.encode(record).decode()))
 
-    async def packed(self) -> AsyncGenerator[bytes, None]:
+    async def packed(self) -> AsyncGenerator[bytes]:
         """Its files, as a copy of a volume."""
         async with _helper_for(self.path) as helper:
             sizes = [size for _, size in await helper.call("list_parts")]

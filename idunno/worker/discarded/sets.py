@@ -172,7 +172,7 @@ class DiscardedSets:
 
     # -- reading and taking over -------------------------------------------------------------------
 
-    async def packed(self, name: str) -> AsyncGenerator[bytes, None]:
+    async def packed(self, name: str) -> AsyncGenerator[bytes]:
         """As `SetFolder.packed`. Raises NotFound, also if the set goes meanwhile."""
         self._check_kept(name)
         async with aclosing(self._folder(name).packed()) as pieces:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from idunno.base.errors import IdunnoError, ModelFailed
 from idunno.coordinator.state_machine.schema.records import ModelRecord, ports_of
@@ -24,7 +24,7 @@ RECORDS_MAX: Final = 3
 UNCALLED_MS: Final = 3_600_000
 """How long the check names a version that was not called: longer than a rolling upgrade."""
 
-RecordsOf: TypeAlias = Callable[[ModelRecord], Awaitable[list[Record]]]
+type RecordsOf = Callable[[ModelRecord], Awaitable[list[Record]]]
 
 
 class FirstCalls:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from idunno.base.errors import NotReady
 from idunno.base.tasks import Failed, Tasks
 from idunno.worker.core.model_memory import Key
 
-Name: TypeAlias = Literal["supervise", "preload", "grow", "wake", "replace", "heal", "threads"]
-Work: TypeAlias = Callable[[], Coroutine[None, None, None]]
+type Name = Literal["supervise", "preload", "grow", "wake", "replace", "heal", "threads"]
+type Work = Callable[[], Coroutine[None, None, None]]
 
 
 class HostTasks(Tasks):

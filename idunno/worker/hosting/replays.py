@@ -2,7 +2,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 from idunno.base.errors import ModelFailed
 from idunno.models.signature import Signature
@@ -27,5 +27,5 @@ class PendingReplay(Protocol):
         ...
 
 
-PrepareReplay: TypeAlias = Callable[[str, int], Awaitable[PendingReplay | None]]
+type PrepareReplay = Callable[[str, int], Awaitable[PendingReplay | None]]
 """By model and version. None: it needs no replay."""

@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models.hosted.devices import why_not_on_gpu
@@ -36,7 +36,7 @@ from idunno.worker.storage.signatures import StoredSignature, digest
 if TYPE_CHECKING:
     from idunno.worker.hosting.host import ModelHost
 
-FilesOf: TypeAlias = Callable[[Assignment], Awaitable[Sequence[ModelFile]]]
+type FilesOf = Callable[[Assignment], Awaitable[Sequence[ModelFile]]]
 
 
 class VersionSetup:

@@ -10,7 +10,7 @@ import os
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from idunno.base.errors import NoRoom
 from idunno.ipc.control import SOURCES_MAX, WORKING_FOLDER
@@ -23,8 +23,6 @@ from idunno.worker.storage.stored_files import on_disk
 from idunno.worker.storage.working_folder import make_copy
 
 OUTPUT: Final = "idunno-output.jsonl"
-
-T = TypeVar("T")
 
 
 class SharedFiles:
@@ -95,7 +93,7 @@ class SharedFiles:
         """Move the output to `path`. Returns False if the process has left none of that size."""
         return await self._on_disk(lambda: folders.take(self.output, path, size))
 
-    async def _on_disk(self, work: Callable[[], T]) -> T:
+    async def _on_disk[T](self, work: Callable[[], T]) -> T:
         """With a volume, the next process has the same paths."""
         return await on_disk(partial(self._sandbox.folder.use, work) if self._sandbox.volume else work)
 

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
-from typing import TypeAlias
 
 from idunno.base.errors import NotReady
 from idunno.worker.core.model_memory import Key
 from idunno.worker.core.process_spec import ProcessSpec
 from idunno.worker.hosting.runner import Runner
 
-EndProcess: TypeAlias = Callable[[Runner], Awaitable[None]]
-Spawn: TypeAlias = Callable[[ProcessSpec], Awaitable[Runner]]
+type EndProcess = Callable[[Runner], Awaitable[None]]
+type Spawn = Callable[[ProcessSpec], Awaitable[Runner]]
 
 
 class VolumeBusy(NotReady):

@@ -42,7 +42,7 @@ class StoredSignature:
         while True:
             try:
                 return await self._read(deadline_s - clock())
-            except (NoQuorum, DeadlineExceeded):
+            except NoQuorum, DeadlineExceeded:
                 # The store gives up sooner, but a time without a leader must not fail a deploy.
                 if clock() + 2 * RETRY_S >= deadline_s:
                     raise

@@ -8,7 +8,7 @@ import asyncio
 import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from typing import Final, TypeVar
+from typing import Final
 
 from idunno.base.disk import Buffer
 from idunno.base.errors import DiskFailed, Exhausted
@@ -23,10 +23,8 @@ STORE_S: Final = 300.0
 """Timeout for a small file or an output: long enough to wait out elections and node restarts."""
 TRANSFER_S: Final = 3_600.0
 
-T = TypeVar("T")
 
-
-async def on_disk(work: Callable[[], T]) -> T:
+async def on_disk[T](work: Callable[[], T]) -> T:
     """Do the work in a thread. Raises DiskFailed."""
     try:
         return await asyncio.to_thread(work)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 import msgspec
 from msgspec.structs import replace
 
@@ -15,9 +13,6 @@ from idunno.worker.storage import stored_files
 
 class Versioned(msgspec.Struct, frozen=True, kw_only=True):
     version: int = 0  # of the file that this was read from; 0: there is none yet
-
-
-R = TypeVar("R", bound=Versioned)
 
 
 class VersionedRecords:
@@ -34,7 +29,7 @@ class VersionedRecords:
         files = namespace.below(folder)
         return sorted(file.removeprefix(folder).removesuffix(".json") for file in files if file.endswith(".json"))
 
-    async def read(self, file: str, kind: type[R]) -> R:
+    async def read[R: Versioned](self, file: str, kind: type[R]) -> R:
         """The newest record. Raises NotFound."""
         content, version = await stored_files.read(self._files, file)
         try:
@@ -42,7 +37,7 @@ class VersionedRecords:
         except msgspec.DecodeError as error:
             raise Corrupt(f"{file} cannot be read: {error}") from error
 
-    async def find(self, file: str, kind: type[R]) -> R | None:
+    async def find[R: Versioned](self, file: str, kind: type[R]) -> R | None:
         """At least as new as this node's state machine, and cached while that has its version."""
         current, cached = self._machine.namespace.find(file), self._cached.get(file)
         if current is None:
@@ -55,7 +50,7 @@ class VersionedRecords:
             return None
         return record
 
-    async def write(self, file: str, record: R) -> R:
+    async def write[R: Versioned](self, file: str, record: R) -> R:
         """Returns it with its new version. Raises Conflict if its version is not the newest."""
         version = await stored_files.write(self._files, file, msgspec.json.encode(record), if_version=record.version)
         return replace(record, version=version)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 from msgspec.structs import replace
 
@@ -25,9 +25,9 @@ INLINE_BYTES_MAX: Final = 96 * 1024
 """An output up to this size is returned through the pipe, which saves a millisecond; from 250 KB a
 file is faster. The outputs of a full group of tasks fit into one frame."""
 
-Ranges: TypeAlias = Sequence[tuple[int, int]] | None
+type Ranges = Sequence[tuple[int, int]] | None
 """Ranges of an input's bytes. None: all."""
-FetchRows: TypeAlias = Callable[[RowCount, range], Awaitable[None]]
+type FetchRows = Callable[[RowCount, range], Awaitable[None]]
 """Adds rows to the local file of an input that is being planned."""
 
 

@@ -140,7 +140,7 @@ async def open_session(
     try:
         yield ModelSession(state, host, processes)
         done = True
-    except (asyncio.CancelledError, PoisonRows):
+    except asyncio.CancelledError, PoisonRows:
         done = True  # we stopped or killed the process, or a row did: the model did not crash by itself
         raise
     finally:

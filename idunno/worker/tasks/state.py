@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
-from typing import Any, Final, Protocol, TypeAlias, TypeVar
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -35,16 +35,15 @@ TRANSITIONS: Final[dict[str, dict[str, str]]] = {
     "over": {},
 }
 
-Q = TypeVar("Q", bound=msgspec.Struct)
-A = TypeVar("A", bound=msgspec.Struct)
 
-
-Report: TypeAlias = tuple[Method[Any, Any], msgspec.Struct, bytes]
+type Report = tuple[Method[Any, Any], msgspec.Struct, bytes]
 """The call that tells the scheduler of a result: its method, request and body."""
 
 
 class CallWithRetries(Protocol):
-    async def __call__(self, method: Method[Q, A], request: Q, body: Buffer = b"") -> A: ...
+    async def __call__[Q: msgspec.Struct, A: msgspec.Struct](
+        self, method: Method[Q, A], request: Q, body: Buffer = b""
+    ) -> A: ...
 
 
 class TaskContext(msgspec.Struct, frozen=True, kw_only=True):

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -32,8 +32,6 @@ log = logging.getLogger("idunno.worker")
 
 ERROR_CHARACTERS_MAX: Final = 1_000
 """The length of an attempt's error that the ledger keeps."""
-
-T = TypeVar("T")
 
 
 class Task:
@@ -119,7 +117,7 @@ class Task:
             result = await self._compute(scorer.score(file))
         return await sink.write(result, file)
 
-    async def _compute(self, work: Awaitable[T]) -> T:
+    async def _compute[T](self, work: Awaitable[T]) -> T:
         outcome = await work
         self.state.step("computed")
         return outcome

@@ -6,7 +6,7 @@ import asyncio
 import hashlib
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -31,7 +31,7 @@ AFTER_STOP_S: Final = 300.0
 """An app may rewrite all its files as it stops, and the copy before a rollout matters most."""
 CATCH_UPS_MAX: Final = 3
 """A large file may change again during each pass over it."""
-AtRest: TypeAlias = Callable[[], AbstractAsyncContextManager[str]]
+type AtRest = Callable[[], AbstractAsyncContextManager[str]]
 
 
 class Copies:

@@ -9,7 +9,7 @@ from asyncio.subprocess import PIPE, Process
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from idunno.base.disk import Buffer
 from idunno.base.errors import DiskFailed
@@ -23,8 +23,6 @@ from idunno.worker.storage.stored_files import on_disk
 JOB_S: Final = 4 * 3_600.0
 """A job may read a terabyte."""
 BUFFER_BYTES: Final = 1024 * 1024
-
-T = TypeVar("T")
 
 
 class Helper:
@@ -56,13 +54,13 @@ class Helper:
     async def read(self, length: int) -> bytes:
         return await self._within(self._output.readexactly(length), JOB_S)
 
-    async def _within(self, step: Awaitable[T], timeout_s: float) -> T:
+    async def _within[T](self, step: Awaitable[T], timeout_s: float) -> T:
         try:
             async with asyncio.timeout(timeout_s):
                 return await step
         except TimeoutError:
             raise DiskFailed(f"the work on the volume's files took over {timeout_s:g} s: use a faster disk") from None
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             why = error_in(await self._errors.read())
             raise DiskFailed(f"the work on the volume's files has failed: {why}; see `idunno docs volumes`") from None
 

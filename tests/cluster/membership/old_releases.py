@@ -82,7 +82,7 @@ class Mixed(Cluster):
             try:
                 with idunno.connect(str(self.directory / asked), timeout_s=5.0) as node:
                     members, status = node.members(), node.status()
-            except (IdunnoError, OSError):
+            except IdunnoError, OSError:
                 return False
             releases = {member.name: member.version for member in members if member.state == "active"}
             if len(releases) < self.nodes or status.scheduler is None or status.recovering:

@@ -65,7 +65,7 @@ def response(port, sent):
             try:
                 found.begin()
                 body = found.read()
-            except (http.client.IncompleteRead, ConnectionResetError):
+            except http.client.IncompleteRead, ConnectionResetError:
                 return "broken"
     headers = [
         (name.lower(), sorted(value.split(", ")) if name.lower() == "allow" else value)  # the app's is a set

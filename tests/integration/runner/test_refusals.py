@@ -92,7 +92,7 @@ def ports():
 @pytest.mark.parametrize("has_network", [False, True])
 async def test_each_caught_connection_names_its_port_once(tmp_path, ports, has_network):
     granted = ports.pop()
-    code = caught(*map(str.format, CONNECTIONS, ports)) * 2
+    code = caught(*map(str.format, CONNECTIONS, ports, strict=False)) * 2
     network, option = None, "--network "
     if has_network:
         code += caught(*(line.format(granted) for line in CONNECTIONS[2:]))

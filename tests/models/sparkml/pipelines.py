@@ -312,7 +312,7 @@ def _answers(spark, model, given: list[dict], columns: list[str]) -> list[dict |
     frame = spark.createDataFrame([(at, *row.values()) for at, row in enumerate(given)], f"id int, {SCHEMA}")
     try:
         found = {row.id: row for row in model.transform(frame).select("id", *columns).collect()}
-    except (Py4JJavaError, PySparkException):
+    except Py4JJavaError, PySparkException:
         return [None] if len(given) == 1 else [_answers(spark, model, [row], columns)[0] for row in given]
     return [{name: _plain(found[at][name]) for name in columns} if at in found else None for at in range(len(given))]
 

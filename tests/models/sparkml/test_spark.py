@@ -41,7 +41,7 @@ def is_close(ours, theirs) -> bool:
     if isinstance(theirs, dict):
         return ours.keys() == theirs.keys() and all(is_close(ours[key], theirs[key]) for key in theirs)
     if isinstance(theirs, list):
-        return len(ours) == len(theirs) and all(map(is_close, ours, theirs))
+        return len(ours) == len(theirs) and all(map(is_close, ours, theirs, strict=False))
     if isinstance(theirs, float):
         return ours is None if not math.isfinite(theirs) else ours == pytest.approx(theirs, rel=1e-12, abs=1e-14)
     return ours == theirs

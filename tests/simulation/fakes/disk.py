@@ -16,7 +16,7 @@ import random
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 from idunno.base.disk import Also, Buffer, Entry, Space
 from idunno.base.errors import Corrupt, DiskFailed, IdunnoError, NotFound
@@ -107,7 +107,7 @@ class Speed:
     bytes_per_s: float = 500e6
 
 
-Step: TypeAlias = tuple[str, float, Callable[[], Any]]
+type Step = tuple[str, float, Callable[[], Any]]
 """An operation or a part of one: its name, how long it takes, what it does at its end."""
 
 

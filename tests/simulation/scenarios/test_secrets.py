@@ -71,7 +71,7 @@ def test_first_secrets_at_once_and_without_a_leader_reach_nodes_that_return_or_j
         await asyncio.sleep(2)
         world.kill(leader.name)
         others = [machine for machine in world.machines if machine is not leader]
-        await asyncio.gather(*map(partial(set_at, world), others, "ABC"))
+        await asyncio.gather(*map(partial(set_at, world), others, "ABC", strict=False))
         world.start(leader.name)
         newcomer = await grow(world)
         for machine in (newcomer, leader, others[0]):

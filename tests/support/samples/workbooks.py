@@ -55,7 +55,7 @@ def xlsx(*sheets: list[list[Any]], hidden: int | None = None, merged: str = "") 
         )
         files[f"xl/worksheets/sheet{number}.xml"] = (
             f'{_HEAD}<worksheet xmlns="{_MAIN}"><sheetData>{body}</sheetData>'
-            f'{merged and f"""<mergeCells><mergeCell ref="{merged}"/></mergeCells>"""}</worksheet>'
+            f"{merged and f'''<mergeCells><mergeCell ref="{merged}"/></mergeCells>'''}</worksheet>"
         )
     return _zipped(files)
 

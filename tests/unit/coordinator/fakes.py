@@ -16,7 +16,7 @@ from idunno.coordinator.applier import Applier
 from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
-from idunno.wire.calls import A, Actor, Caller, Lane, Method, Peer, Q, Role
+from idunno.wire.calls import Actor, Caller, Lane, Method, Peer, Role
 from tests.support.state_machine import SYSTEM, genesis
 
 
@@ -90,10 +90,12 @@ class FakeNode:
         self.driver = FakeDriver(cluster, me)
         self.coordinator = Coordinator(self.driver, self.driver.machine, cluster.peers(me), me, lambda: cluster.now_ms)
 
-    def register(self, method: Method[Q, A], handler: Any) -> None:
+    def register[Q: msgspec.Struct, A: msgspec.Struct](self, method: Method[Q, A], handler: Any) -> None:
         self.handlers[method.name] = handler
 
-    async def ask(self, method: Method[Q, A], request: Q, actor: Actor, peer: Peer | None = None) -> A:
+    async def ask[Q: msgspec.Struct, A: msgspec.Struct](
+        self, method: Method[Q, A], request: Q, actor: Actor, peer: Peer | None = None
+    ) -> A:
         """Call a handler through the wire's encoding, both ways."""
         sent = msgspec.msgpack.decode(msgspec.msgpack.encode(request), type=method.request)
         answer = await self.handlers[method.name](FakeCall(sent, peer or Peer(actor), actor))
@@ -106,7 +108,7 @@ class FakeCaller:
     me: NodeId
     to: NodeId
 
-    async def call(
+    async def call[Q: msgspec.Struct, A: msgspec.Struct](
         self, method: Method[Q, A], request: Q, *, timeout_s: float, body: Any = b"", actor: Actor | None = None
     ) -> A:
         self.cluster.calls.append((self.me, self.to, method.name))

@@ -4,7 +4,6 @@ hear of a new machine."""
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Sequence
-from typing import TypeVar
 
 import pytest
 
@@ -27,8 +26,6 @@ from idunno.coordinator.state_machine.state.block_checks import small_block
 from idunno.coordinator.state_machine.state.registry_state import ModelState
 from tests.support.state_machine import ALICE, N1, World
 from tests.unit.coordinator.replay import history
-
-T = TypeVar("T")
 
 
 class Smalls:
@@ -78,7 +75,7 @@ class Fixture:
         self.smalls.held.update(blocks)
         await self.smalls.flush()
 
-    async def offload(self, work: Callable[[], T]) -> T:
+    async def offload[T](self, work: Callable[[], T]) -> T:
         return work()
 
 

@@ -116,7 +116,7 @@ def test_a_refused_connection_names_the_option_for_its_port(monkeypatch, granted
     def connect(port):
         try:
             raise error
-        except (OSError, ValueError):
+        except OSError, ValueError:
             raise RuntimeError("the library's own error") from None
 
     monkeypatch.setenv(PORTS_VARIABLE, granted)

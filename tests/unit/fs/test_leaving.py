@@ -83,7 +83,7 @@ def test_a_program_that_ends_well_inside_a_with_has_written_its_file(
 
 
 def test_a_generator_that_is_closed_has_written_its_file(fake: FakeCluster, fs: IdunnoFileSystem) -> None:
-    def lines() -> Generator[None, str, None]:
+    def lines() -> Generator[None, str]:
         with fs.open("a", "w") as file:
             while True:
                 file.write((yield))

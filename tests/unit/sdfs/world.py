@@ -14,7 +14,7 @@ import gc
 import random
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import lru_cache
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -33,15 +33,13 @@ from idunno.sdfs.service import FileService
 from idunno.sdfs.small.fetch import SmallCopies
 from idunno.sdfs.small.store import SmallStore
 from idunno.sdfs.store.blocks import BlockStore
-from idunno.wire.calls import A, Actor, Call, Caller, Empty, Handler, Lane, Method, Peer, Q, Role, Stream
+from idunno.wire.calls import Actor, Call, Caller, Empty, Handler, Lane, Method, Peer, Role, Stream
 from idunno.wire.client_session import ClientStream
 from idunno.wire.loopback import LocalCaller
 from idunno.wire.server import Server
 from tests.support import loops
 from tests.support import state_machine as coordinator
 from tests.support.memory_disk import MemoryDisk, _MemoryFile
-
-T = TypeVar("T")
 
 USER = Actor("alice", Role.USER)
 OTHER = Actor("bob", Role.USER)
@@ -52,7 +50,7 @@ CONFIG = SdfsConfig(floor_bytes=0, floor_percent=0)
 # -- time ------------------------------------------------------------------------------------------
 
 
-def run(main: Callable[[], Coroutine[Any, Any, T]]) -> T:
+def run[T](main: Callable[[], Coroutine[Any, Any, T]]) -> T:
     """Run on virtual time."""
     try:
         return loops.run(main(), "virtual")
@@ -68,7 +66,7 @@ async def until(condition: Callable[[], bool]) -> None:
     raise AssertionError("it never became true")
 
 
-async def inline(work: Callable[[], T], /) -> T:
+async def inline[T](work: Callable[[], T], /) -> T:
     """An `offload` without threads: another task may run before the work, as with a real one."""
     await asyncio.sleep(0)
     return work()
@@ -177,7 +175,7 @@ class _Registrar:
     def __init__(self, node: Node) -> None:
         self._node = node
 
-    def register(self, method: Method[Q, A], handler: Handler[Q, A]) -> None:
+    def register[Q: msgspec.Struct, A: msgspec.Struct](self, method: Method[Q, A], handler: Handler[Q, A]) -> None:
         async def told(call: Call[Q]) -> Any:
             await self._node.tell(f"{method.name} begins", "")
             answer = await handler(call)
@@ -196,23 +194,25 @@ class Dead:
     def _error(self) -> Unavailable:
         return Unavailable(f"node {self._node} is dead")
 
-    async def call(
+    async def call[Q: msgspec.Struct, A: msgspec.Struct](
         self, method: Method[Q, A], request: Q, *, timeout_s: float, body: Buffer = b"", actor: Actor | None = None
     ) -> A:
         raise self._error()
 
-    async def call_with_body(
+    async def call_with_body[Q: msgspec.Struct, A: msgspec.Struct](
         self, method: Method[Q, A], request: Q, *, timeout_s: float, body: Buffer = b"", actor: Actor | None = None
     ) -> tuple[A, bytes]:
         raise self._error()
 
-    def open(self, method: Method[Q, A], request: Q, *, timeout_s: float, actor: Actor | None = None) -> Stream[A]:
+    def open[Q: msgspec.Struct, A: msgspec.Struct](
+        self, method: Method[Q, A], request: Q, *, timeout_s: float, actor: Actor | None = None
+    ) -> Stream[A]:
         async def connect(timeout_s: float):
             raise self._error()
 
         return ClientStream(connect, method, request, timeout_s, actor)
 
-    def notify(self, method: Method[Q, Empty], request: Q | msgspec.Raw, body: Buffer = b"") -> bool:
+    def notify[Q: msgspec.Struct](self, method: Method[Q, Empty], request: Q | msgspec.Raw, body: Buffer = b"") -> bool:
         return False
 
 

@@ -9,7 +9,7 @@ from functools import cache
 from pathlib import Path
 from ssl import SSLContext
 from tempfile import TemporaryDirectory
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -21,7 +21,6 @@ from idunno.wire.frames import Frame, frame_head
 from idunno.wire.rpc import Limits, Server
 from tests.support import loops
 
-T = TypeVar("T")
 LOOPS: Final = ("asyncio", "uvloop")
 
 
@@ -42,7 +41,7 @@ FLOOD: Final = Method("test.flood", Text, Text, Role.READER)
 UNREAD: Final = Method("test.unread", Empty, Text, Role.READER)
 
 
-def run(loop: str, main: Callable[[], Coroutine[Any, Any, T]], timeout_s: float = 30.0) -> T:
+def run[T](loop: str, main: Callable[[], Coroutine[Any, Any, T]], timeout_s: float = 30.0) -> T:
     """Run `main` on one of LOOPS."""
     return loops.run(main(), loop, timeout_s)
 

@@ -238,7 +238,7 @@ async def test_garbage_leaves_the_server_healthy_and_nothing_behind(loop: str) -
             try:
                 async with asyncio.timeout(0.05):
                     await reader.read()
-            except (TimeoutError, OSError):
+            except TimeoutError, OSError:
                 pass
             writer.transport.abort()
 

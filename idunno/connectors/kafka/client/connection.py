@@ -9,7 +9,7 @@ import logging
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
 
@@ -50,8 +50,6 @@ _NO_MECHANISM: Final = (
     "(the default, GSSAPI, is not in this build of librdkafka)"
 )
 
-Handle = TypeVar("Handle", Consumer, Producer)
-
 
 class Connection:
     def __init__(self, url: str) -> None:
@@ -68,7 +66,9 @@ class Connection:
         self._secrets = sorted(secrets, key=len, reverse=True)
         self._last_error: KafkaError | None = None
 
-    def open(self, kind: Callable[[dict[str, Any]], Handle], defaults: dict[str, Any], fixed: dict[str, Any]) -> Handle:
+    def open[Handle: (Consumer, Producer)](
+        self, kind: Callable[[dict[str, Any]], Handle], defaults: dict[str, Any], fixed: dict[str, Any]
+    ) -> Handle:
         own = {"bootstrap.servers": self.address.servers, "enable.metrics.push": False}
         try:
             return kind(

@@ -6,14 +6,14 @@ The writer must know it before librdkafka gets the message, because it keeps eac
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
 import confluent_kafka as kafka
 
 from idunno.base.errors import InvalidArgument
 from idunno.features.streams.core.brokers import Message
 
-Partitioner: TypeAlias = Callable[[bytes, int], int]
+type Partitioner = Callable[[bytes, int], int]
 
 _PARTITIONERS: Final[dict[str, Partitioner]] = {
     "murmur2": kafka.murmur2,

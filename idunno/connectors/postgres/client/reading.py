@@ -35,7 +35,7 @@ def read_query(
     enums = {name for (name,) in session.rows(ENUMS)}
     columns = _columns(session.schema(query), enums, signature, options)
     references = [f"c{at}" for at in range(len(columns))]
-    selected = list(map(select, columns, references))
+    selected = list(map(select, columns, references, strict=True))
     refusals = {condition: why for one in selected for condition, why in one.refusals.items()}
     cases = "".join(f" WHEN {condition} THEN {at}" for at, condition in enumerate(refusals))
     values = [*(one.value for one in selected), f"CASE{cases} END" if cases else "NULL::int"]

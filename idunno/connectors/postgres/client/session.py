@@ -13,7 +13,7 @@ import re
 import threading
 from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import adbc_driver_manager
 import adbc_driver_postgresql
@@ -33,8 +33,6 @@ from idunno.base.errors import (
 )
 from idunno.connectors.postgres.core.urls import for_libpq, without_url
 from idunno.connectors.registry import without_secrets
-
-T = TypeVar("T")
 
 STOP_S: Final = 2.0
 CANCEL_AGAIN_S: Final = 0.2
@@ -69,7 +67,7 @@ class Session:
         self._closing = threading.Lock()
         self._stopped = False
 
-    async def run(self, work: Callable[[Session], T]) -> T:
+    async def run[T](self, work: Callable[[Session], T]) -> T:
         """Connect, call `work`, and disconnect."""
         outcome = concurrent.futures.Future[T]()
         outcome.set_running_or_notify_cancel()
@@ -82,7 +80,7 @@ class Session:
             await asyncio.to_thread(concurrent.futures.wait, [outcome], STOP_S)
             raise
 
-    def _work(self, work: Callable[[Session], T], outcome: concurrent.futures.Future[T]) -> None:
+    def _work[T](self, work: Callable[[Session], T], outcome: concurrent.futures.Future[T]) -> None:
         try:
             self._connect()
             try:
@@ -96,7 +94,7 @@ class Session:
         else:
             outcome.set_result(result)
 
-    def _cancel(self, outcome: concurrent.futures.Future[T]) -> None:
+    def _cancel[T](self, outcome: concurrent.futures.Future[T]) -> None:
         for _ in range(round(STOP_S / CANCEL_AGAIN_S)):
             # If the server cannot be reached, it ends the statement when it misses the client.
             with self._closing, suppress(adbc_driver_manager.Error):
@@ -158,7 +156,7 @@ class Session:
         with self._cursor() as cursor:
             return cursor.adbc_execute_schema(query)
 
-    def batches(self, query: str) -> Generator[Any, None, None]:
+    def batches(self, query: str) -> Generator[Any]:
         """Close it before the session ends."""
         with self._cursor() as cursor:
             size = {adbc_driver_postgresql.StatementOptions.BATCH_SIZE_HINT_BYTES.value: str(BATCH_BYTES)}

@@ -95,7 +95,7 @@ def _is_document(value: bytes) -> bool:
         return False
     try:
         _check_json(value)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         # Damaged JSON must not pass for a column of text, but "[urgent] call me" is one.
         return value.lstrip().startswith((b'{"', b"[{", b"[["))
     return True

@@ -13,7 +13,7 @@ import re
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from datetime import timedelta
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from obstore import exceptions
 from obstore.store import S3Store
@@ -23,8 +23,6 @@ from idunno.connectors.s3.client.failures import ERRORS, Failure
 from idunno.connectors.s3.client.regions import find_region
 from idunno.connectors.s3.client.settings import Settings, find_settings, with_botocore
 from idunno.formats.members import is_listed
-
-T = TypeVar("T")
 
 CONNECT_S: Final = 5.0
 REQUEST_S: Final = 120.0
@@ -70,7 +68,7 @@ class Bucket:
         """The key of `name` under the URL's prefix."""
         return f"{self.key}/{name}" if self.key else name
 
-    async def request(self, verb: str, key: str, send: Callable[[S3Store], Awaitable[T]]) -> T:
+    async def request[T](self, verb: str, key: str, send: Callable[[S3Store], Awaitable[T]]) -> T:
         """`send` may be called again. It gets a store of the whole bucket, whose paths are full
         keys. `verb` is "read", "write", "list" or "delete".
 
@@ -184,7 +182,7 @@ class Bucket:
             return S3Store(
                 self.name, config=config, client_options=options, retry_config=retries, credential_provider=provider
             )
-        except (exceptions.BaseError, ValueError):  # the message may quote a value
+        except exceptions.BaseError, ValueError:  # the message may quote a value
             raise InvalidArgument(
                 f"cannot open s3://{self.name}: an AWS_* variable has an invalid value; check them"
             ) from None

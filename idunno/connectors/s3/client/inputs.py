@@ -105,7 +105,7 @@ async def _merged(url: str, folder: Path, names: list[str], columns: Sequence[st
     return file, parts[0].kind
 
 
-def _merger(parts: list[table_parts.Part], file: IO[bytes], columns: Sequence[str]) -> Generator[bool, None, None]:
+def _merger(parts: list[table_parts.Part], file: IO[bytes], columns: Sequence[str]) -> Generator[bool]:
     if parts[0].kind == "parquet":
         from idunno.connectors.s3.client.parquet_parts import merge_parquet  # pyarrow is slow to import
 

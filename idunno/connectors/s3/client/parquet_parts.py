@@ -27,7 +27,7 @@ from idunno.inputs.tables.row_groups import batches_of_group
 from idunno.models.columns import listed
 
 
-def merge_parquet(parts: Sequence[Part], file: IO[bytes]) -> Generator[bool, None, None]:
+def merge_parquet(parts: Sequence[Part], file: IO[bytes]) -> Generator[bool]:
     """Yields after each step, and deletes each part once it is read. Raises InvalidArgument."""
     schema, first, filled, unit = None, parts[0], [], "ns"
     is_iceberg = False

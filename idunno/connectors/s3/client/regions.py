@@ -27,7 +27,7 @@ def find_region(bucket: str, settings: Settings, refusal: str) -> str | None:
             urllib.request.Request(f"{server}/{bucket}", method="HEAD"), None, ASK_S
         ) as response:
             region: str = response.headers.get("x-amz-bucket-region", "")
-    except (OSError, ValueError, http.client.HTTPException):
+    except OSError, ValueError, http.client.HTTPException:
         return None  # the caller reports the refusal
     return region if _REGION.fullmatch(region) else None
 

@@ -124,7 +124,7 @@ def _certificates(bundle: str) -> str:
     try:
         certificates = "\n".join(_CERTIFICATE.findall(Path(bundle).expanduser().read_text("latin-1")))
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=certificates)
-    except (ssl.SSLError, ValueError, TypeError):
+    except ssl.SSLError, ValueError, TypeError:
         log.warning("the CA bundle %s is ignored: it must hold certificates in PEM format", bundle)
     except OSError as error:
         log.warning("the CA bundle %s is ignored: %s", bundle, error.strerror)
@@ -163,11 +163,11 @@ def _sections(path: str) -> dict[str, dict[str, str]]:
     parser = configparser.RawConfigParser()
     try:
         parser.read_string(Path(path).expanduser().read_text(encoding="utf-8-sig"))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return {}
     except OSError as error:
         raise InvalidArgument(f"{path} cannot be read: {error.strerror}; check its permissions") from None
-    except (configparser.Error, UnicodeError):  # their messages quote the line, which may be a secret
+    except configparser.Error, UnicodeError:  # their messages quote the line, which may be a secret
         raise InvalidArgument(f"{path} is not a valid AWS settings file: check it with `aws configure list`") from None
     return {" ".join(section.split()): dict(parser[section]) for section in parser.sections()}
 
@@ -196,5 +196,5 @@ def _has_role(service: str) -> bool:
             return connection.getresponse().status == 200
         finally:
             connection.close()
-    except (OSError, ValueError, http.client.HTTPException):
+    except OSError, ValueError, http.client.HTTPException:
         return False

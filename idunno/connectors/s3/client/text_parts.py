@@ -27,7 +27,7 @@ from idunno.inputs.tables.escapes import AMBIGUOUS, Escapes, Quoting
 STEP_BYTES: Final = 4 * 1024 * 1024
 
 
-def merge_csv(parts: Sequence[Part], file: IO[bytes], given: Sequence[str] = ()) -> Generator[bool, None, None]:
+def merge_csv(parts: Sequence[Part], file: IO[bytes], given: Sequence[str] = ()) -> Generator[bool]:
     """Yields after each step, and deletes each part once it is read. `given`: the columns of parts
     without a header. Raises InvalidArgument."""
     tops = []
@@ -168,7 +168,7 @@ class _Records:
             yield line
 
 
-def merge_json_lines(parts: Sequence[Part], file: IO[bytes]) -> Generator[bool, None, None]:
+def merge_json_lines(parts: Sequence[Part], file: IO[bytes]) -> Generator[bool]:
     """Yields after each step, and deletes each part once it is read. Raises InvalidArgument."""
     for part in parts:
         with closing(_lines(part)) as lines:
@@ -193,11 +193,11 @@ def _objects(part: Part, lines: Iterable[bytes]) -> Iterator[bytes]:
 def _keys(line: bytes) -> Sequence[str]:
     try:
         return list(json.loads(line))
-    except (ValueError, RecursionError):  # the worker reports that for its row
+    except ValueError, RecursionError:  # the worker reports that for its row
         return ()
 
 
-def _lines(part: Part) -> Generator[bytes, None, None]:
+def _lines(part: Part) -> Generator[bytes]:
     """In UTF-8, without the line feed."""
     try:
         with part.path.open("rb") as stored:

@@ -9,7 +9,7 @@
 #         node is older than its log.
 from __future__ import annotations
 
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
@@ -411,7 +411,7 @@ class ExpireJob(Record, frozen=True, tag="expire-job"):
     until_ms: int  # only files that were made up to then: the id may belong to a new job already
 
 
-Command: TypeAlias = (
+Command = (
     Genesis
     | AddNode
     | UpdateNode

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final, TypeAlias, get_args
+from typing import Final, get_args
 
 import msgspec
 
@@ -78,7 +78,7 @@ class SetOrders(Record, frozen=True, tag="set-orders"):
     dropped: tuple[str, ...] = ()  # the ids of certificates
 
 
-DomainCommand: TypeAlias = TryDomain | SetDomain | SetOrders
+DomainCommand = TryDomain | SetDomain | SetOrders
 SINCE: Final = dict.fromkeys(get_args(DomainCommand), DOMAIN_SINCE)
 
 

@@ -8,8 +8,6 @@
 # Rule 3: A restart replays the log, so an effect may come again. Subscribers must be idempotent.
 from __future__ import annotations
 
-from typing import TypeAlias
-
 import msgspec
 
 from idunno.base.ids import BlockId, Index, NodeId
@@ -115,7 +113,7 @@ class DigestTold(_Effect, frozen=True):
     digest: bytes
 
 
-Effect: TypeAlias = (
+Effect = (
     RosterChanged
     | KeepSmall
     | VersionMade

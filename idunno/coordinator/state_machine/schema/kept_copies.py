@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import groupby, takewhile
-from typing import Final, TypeAlias
+from typing import Final
 
 from idunno.coordinator.state_machine.schema.volumes import COPIES_KEPT, VolumeCopy
 from idunno.models.hosted.volumes import BUSY, CLEAN, KILLED
@@ -19,8 +19,8 @@ DAYS_KEPT: Final = 7
 HOUR_MS: Final = 3_600_000
 DAY_MS: Final = 24 * HOUR_MS
 
-Copies: TypeAlias = Sequence[VolumeCopy]
-SizeOf: TypeAlias = Callable[[str], int]
+type Copies = Sequence[VolumeCopy]
+type SizeOf = Callable[[str], int]
 """The bytes of a stored part."""
 
 

@@ -8,7 +8,7 @@
 from __future__ import annotations
 
 import hashlib
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -57,13 +57,11 @@ class Record(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
     collector skips them."""
 
 
-R = TypeVar("R", bound=Record)
-
 MOMENTS: Final = ("at_ms", "created_ms", "deleted_ms", "finished_ms", "since_ms", "started_ms", "submitted_ms")
 """The timestamp fields of records."""
 
 
-def not_after(record: R, now_ms: int) -> R:
+def not_after[R: Record](record: R, now_ms: int) -> R:
     """The record, with `now_ms` in place of all later times."""
     late = {name: now_ms for name in MOMENTS if getattr(record, name, 0) > now_ms}
     return msgspec.structs.replace(record, **late) if late else record

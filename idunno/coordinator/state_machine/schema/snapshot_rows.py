@@ -7,7 +7,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 PAGE_WEIGHT = 2_000
 """How many records (versions, blocks, tasks) fit a page: about 2 ms to make or read, and 200 KB."""
@@ -15,10 +15,8 @@ PAGE_WEIGHT = 2_000
 Row = tuple[str, Any, int]
 """Kind, record, weight."""
 
-T = TypeVar("T")
 
-
-def runs(items: Iterable[T], weigh: Callable[[T], int]) -> Iterator[tuple[tuple[T, ...], int]]:
+def runs[T](items: Iterable[T], weigh: Callable[[T], int]) -> Iterator[tuple[tuple[T, ...], int]]:
     """`items` in runs that fill a page, each with its weight. If there are no items, this gives one
     empty run."""
     run, weight, any_run = list[T](), 1, False

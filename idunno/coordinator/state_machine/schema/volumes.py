@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final, TypeAlias, get_args
+from typing import Final, get_args
 
 import msgspec
 
@@ -163,11 +163,11 @@ class DeleteCopy(Record, frozen=True, tag="delete-copy"):
     copy: int
 
 
-_OfVersion9: TypeAlias = (
+_OfVersion9 = (
     OpenVolume | RecordCopy | ReportVolume | MoveVolume | AnswerMove | ReleaseVolume | RestoreVolume | DeleteVolume
 )
-_OfVersion10: TypeAlias = ReplaceFiles | EndReplacement | DeleteCopy
-VolumeCommand: TypeAlias = _OfVersion9 | _OfVersion10
+_OfVersion10 = ReplaceFiles | EndReplacement | DeleteCopy
+VolumeCommand = _OfVersion9 | _OfVersion10
 SINCE: Final = dict.fromkeys(get_args(_OfVersion9), 9) | dict.fromkeys(get_args(_OfVersion10), 10)
 
 

@@ -11,7 +11,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from idunno.base.ids import BlockId
 from idunno.coordinator.state_machine.schema.names import is_private
@@ -29,7 +29,7 @@ class PrivateTo(NamedTuple):
     model: str = ""
 
 
-Audience: TypeAlias = str | PrivateTo
+type Audience = str | PrivateTo
 """Whom a reference lets read a block. A string names a job's client, and admits readers too."""
 
 

@@ -4,7 +4,7 @@ records, so that `apply` does not try again what was rolled back."""
 from __future__ import annotations
 
 from collections.abc import Container
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -13,7 +13,7 @@ from idunno.coordinator.state_machine.schema.records import PastDeploy
 REMEMBERED: Final = 32
 """Of the versions whose records are gone."""
 
-History: TypeAlias = tuple[PastDeploy, ...]
+type History = tuple[PastDeploy, ...]
 
 
 def with_deploy(history: History, new: PastDeploy, kept: Container[int]) -> History:

@@ -2,7 +2,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -20,8 +20,8 @@ from idunno.coordinator.state_machine.state.deploy_history import History, with_
 
 FAILURES_ALLOWED: Final = 3
 """A model fails after this many failed setups, because one or two workers may be faulty."""
-NameOf: TypeAlias = Callable[[NodeId], str]
-IsNeeded: TypeAlias = Callable[[str, int], bool]
+type NameOf = Callable[[NodeId], str]
+type IsNeeded = Callable[[str, int], bool]
 """Whether an unfinished job or an application needs that version of the model."""
 
 

@@ -11,7 +11,7 @@ import unicodedata
 from collections import Counter
 from collections.abc import Sequence
 from decimal import Decimal
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
@@ -29,7 +29,7 @@ EVIDENCE_SHARE: Final = 0.1
 """If classes that are never predicted and classes that are never labelled each have this share, the
 two sides probably number or name them differently."""
 
-Value: TypeAlias = str | int | float | bool
+type Value = str | int | float | bool
 
 
 def outputs_of(values: Sequence[bytes], tensors: Sequence[dict[str, Any]]) -> list[Any]:

@@ -11,7 +11,7 @@ import re
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, islice, repeat
-from typing import Any, Final, Generic, TypeAlias, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -30,8 +30,7 @@ NO_ROW: Final = -1
 _DECORATION: Final = re.compile(r"^[+0]+(?=\d)|(?<=\d)\.0+$|(?<=\d)[ T]00:00:00$")
 """What spreadsheets and pandas add to a key, or take from it."""
 
-K = TypeVar("K", bound=Hashable)
-Sheet: TypeAlias = str | int
+type Sheet = str | int
 """A segment's name, or the number of a part of a job."""
 
 
@@ -45,7 +44,7 @@ class _Rows:
     labels: list[Any] = field(default_factory=list)
 
 
-class Matches(Generic[K]):
+class Matches[K: Hashable]:
     """Add the predictions, and then take the errors."""
 
     def __init__(self, ids: Iterable[K], labels: Sequence[Any], tracking: Tracking, is_blind: bool = False) -> None:
@@ -149,7 +148,9 @@ class RequestMatches(Matches[tuple[str, int]]):
         is_blind: bool = False,
     ):
         numbers = repeat("") if rows is None else tables.texts(rows)
-        super().__init__(map(_request_and_row, tables.texts(requests), numbers), labels, tracking, is_blind)
+        super().__init__(
+            map(_request_and_row, tables.texts(requests), numbers, strict=False), labels, tracking, is_blind
+        )
 
     def requests(self) -> set[str]:
         return {request for request, _ in self.wanted}

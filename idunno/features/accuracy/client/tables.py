@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from decimal import Decimal
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.client.serving.tables import EXACT_MAX, cells_of, table_of
@@ -28,7 +28,7 @@ NO_HEADER: Final = "the labels are not a table with a header: name its columns, 
 _ANY_TABLE: Final = Signature(kind="", inputs=(TensorSpec("labels", JSON, meaning="values"),), outputs=())
 _CELL_TYPES: Final = {str, int, float, bool, Decimal, type(None)}
 
-Columns: TypeAlias = dict[str, list[Any]]
+Columns = dict[str, list[Any]]
 
 
 def read(data: Any) -> Columns:

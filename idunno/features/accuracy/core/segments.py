@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -25,7 +25,7 @@ OTHER_ROW: Final = b""
 """In place of an output: an application has sent this row of the request to another model."""
 _REQUEST: Final = re.compile(r"([0-9a-f]{8})([0-9a-f]{1,15})").fullmatch
 
-Entry: TypeAlias = tuple[int, int, bool, Sequence[bytes], Sequence[Any]]
+type Entry = tuple[int, int, bool, Sequence[bytes], Sequence[Any]]
 """The number in the request's id, the version, whether that is a shadow, and the values or the
 tensors of its Outputs."""
 

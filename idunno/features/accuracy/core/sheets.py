@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -25,7 +25,7 @@ ERROR_MAX: Final = 1e140
 REQUESTS: Final = "requests"
 JOBS: Final = "jobs"
 
-Errors: TypeAlias = dict[int, dict[int, float]]
+type Errors = dict[int, dict[int, float]]
 """By version and row."""
 
 

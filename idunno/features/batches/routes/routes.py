@@ -27,7 +27,7 @@ from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.openai.routes import resolve
 from idunno.models.openai import ApiError, Call
 from idunno.models.options import BatchOptions
-from idunno.wire.calls import A, Actor, Method, Q, Role
+from idunno.wire.calls import Actor, Method, Role
 from idunno.wire.http_keys import Rights, user_of
 
 if TYPE_CHECKING:
@@ -88,7 +88,7 @@ class BatchRoutes:
     async def _user(self, request: Request) -> Actor:
         return await self._access.authenticate(request, may_be_placeholder=True)
 
-    async def _ask(self, request: Request, method: Method[Q, A], asked: Q) -> A:
+    async def _ask[Q: msgspec.Struct, A: msgspec.Struct](self, request: Request, method: Method[Q, A], asked: Q) -> A:
         async with self._clients.cluster_of(await self._user(request)) as cluster:
             return await _call(cluster, method, asked)
 
@@ -168,7 +168,7 @@ class BatchRoutes:
         _respond(request, await self._ask(request, api.CANCEL_BATCH, ById(batch)))
 
 
-async def _call(cluster: Cluster, method: Method[Q, A], asked: Q) -> A:
+async def _call[Q: msgspec.Struct, A: msgspec.Struct](cluster: Cluster, method: Method[Q, A], asked: Q) -> A:
     return await cluster.session.call(method, asked, timeout_s=CALL_S)
 
 

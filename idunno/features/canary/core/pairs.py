@@ -8,16 +8,16 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
 PAIRS_MAX: Final = 250
 """In a round. More requests of the same few seconds say little more."""
 
-Outcome: TypeAlias = float | None
+type Outcome = float | None
 """The seconds that a request took. None: it failed."""
-Pair: TypeAlias = tuple[Outcome, Outcome]
+type Pair = tuple[Outcome, Outcome]
 """Of the canary, and of the stable version."""
 
 

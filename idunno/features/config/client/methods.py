@@ -51,7 +51,7 @@ class Configs(Base):
             raise NotFound(f"there is no model {model[:80]!r}, and that name has no settings: see `idunno owner ls`")
         try:
             pending = await self._call(api.CONFIG_RESTARTS, ByModel(model))
-        except (PermissionDenied, Incompatible):  # the caller is no owner, or the node is of 0.5.0
+        except PermissionDenied, Incompatible:  # the caller is no owner, or the node is of 0.5.0
             return info
         return msgspec.structs.replace(info, failures=pending.failed)
 

@@ -71,7 +71,7 @@ class ConfigService:
         try:
             self._node.machine.registry.get(call.request.model)
             return (await Survey.of(self._node, call.request.model)).takeover(call.actor)
-        except (NotFound, Conflict):  # the client has the reason from `discarded.list`
+        except NotFound, Conflict:  # the client has the reason from `discarded.list`
             return None
 
     async def _sealed(self, call: Call[api.ChangeConfig], name: str) -> bytes:

@@ -32,7 +32,7 @@ def readable(line: Line) -> ShownLine:
     """A JSON line as its part, its text and its other fields."""
     try:
         fields = msgspec.json.decode(line.text, type=dict[str, Any])
-    except (msgspec.DecodeError, UnicodeError):  # it was truncated, or something else wrote it
+    except msgspec.DecodeError, UnicodeError:  # it was truncated, or something else wrote it
         return ShownLine(line.node, "", "", line.text, line.gone)
     time, level, _, part, text = (str(fields.pop(name, "")) for name in ("time", "level", "node", "part", "text"))
     words = " ".join([f"{part}: {text}", *(f"{name}={value}" for name, value in fields.items())])

@@ -332,7 +332,7 @@ def _is_for_ollama(request: Request) -> bool:
         return True
     try:
         names = msgspec.json.decode(request.body, type=dict[str, msgspec.Raw]).keys()
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):  # the OpenAI route says why
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:  # the OpenAI route says why
         return False
     return not names.isdisjoint(_ONLY_OLLAMA)
 

@@ -11,12 +11,14 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+import msgspec
+
 from idunno.base.errors import Exhausted, PermissionDenied, Unauthenticated
 from idunno.features.dashboard.api import SIGN_IN, WHO, Session, Shown, SignIn
 from idunno.gateway.access.clients import UserClients
 from idunno.gateway.http.guard import check_page
 from idunno.gateway.http.request import DOMAIN_HOST, Request
-from idunno.wire.calls import A, Actor, Method, Q, Role
+from idunno.wire.calls import Actor, Method, Role
 
 PROOF_HEADER: Final = b"x-idunno-proof"
 CACHED_S: Final = 2.0
@@ -88,7 +90,9 @@ class Viewers:
         self._sessions[credentials] = Actor(viewer.name, Role(viewer.role)), self._clock()
         return self._sessions[credentials][0]
 
-    async def _call(self, method: Method[Q, A], request: Q, *, was_signed_in: bool = False) -> A:
+    async def _call[Q: msgspec.Struct, A: msgspec.Struct](
+        self, method: Method[Q, A], request: Q, *, was_signed_in: bool = False
+    ) -> A:
         self._clients.access.check_caught_up()
         if self._lookups.locked() and not was_signed_in:
             raise Exhausted("too many browsers are signing in at once: try again")

@@ -11,6 +11,8 @@ from contextlib import AsyncExitStack
 from ssl import SSLContext
 from typing import Final
 
+import msgspec
+
 from idunno.base.compat import is_release_replaced
 from idunno.base.errors import WHEN_MOVED, IdunnoError, Unauthenticated
 from idunno.base.ids import NodeId
@@ -39,7 +41,7 @@ from idunno.membership.core.messages import MemberView
 from idunno.network.narrow import connect_narrow
 from idunno.network.trials import TRIAL_S, Trial
 from idunno.node.system.context import NodeContext
-from idunno.wire.calls import A, Call, Caller, Method, Q
+from idunno.wire.calls import Call, Caller, Method
 from idunno.wire.fan_out import ask_all
 from idunno.wire.peers import Endpoint
 from idunno.wire.rpc import Connection
@@ -61,7 +63,7 @@ async def connect_to_peer(endpoint: Endpoint, tls: SSLContext | None, timeout_s:
     return connection
 
 
-async def _call_all(
+async def _call_all[Q: msgspec.Struct, A: msgspec.Struct](
     callers: Mapping[NodeId, Caller],
     nodes: Iterable[NodeId],
     method: Method[Q, A],

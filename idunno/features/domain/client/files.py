@@ -6,7 +6,7 @@ import os
 import time
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.os_errors import reason
@@ -16,7 +16,7 @@ from idunno.features.domain.core.certificates import certificates_in, check_give
 FILE_BYTES_MAX: Final = 280_000
 """More than a system's whole bundle of CAs."""
 
-File: TypeAlias = str | os.PathLike[str]
+type File = str | os.PathLike[str]
 
 
 @dataclass(frozen=True)

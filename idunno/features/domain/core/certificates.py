@@ -83,7 +83,7 @@ def _key_in(pem: str) -> PrivateKeyTypes:
         raise InvalidArgument("the key has a passphrase: `openssl pkey -in KEY -out plain.key` removes it")
     try:
         return serialization.load_pem_private_key(pem.encode(), password=None)
-    except (TypeError, ValueError, UnsupportedAlgorithm):
+    except TypeError, ValueError, UnsupportedAlgorithm:
         raise InvalidArgument(
             "the key's file has no valid PRIVATE KEY block: give a PEM file, such as privkey.pem"
         ) from None

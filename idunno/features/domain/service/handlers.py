@@ -5,6 +5,8 @@ from __future__ import annotations
 import ssl
 from typing import Final
 
+import msgspec
+
 from idunno.base.errors import Conflict, InvalidArgument
 from idunno.coordinator.state_machine.schema.domains import (
     GIVEN,
@@ -26,7 +28,7 @@ from idunno.node.directory.config import parse_address
 from idunno.node.system.bind_host import is_loopback
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.calls import ByModel
-from idunno.wire.calls import Call, Empty, Q, left_s
+from idunno.wire.calls import Call, Empty, left_s
 
 ONLY_LOOPBACK: Final = (
     "all nodes have loopback addresses, as `idunno up` gives them, so no CA or user on another machine reaches the "
@@ -98,7 +100,7 @@ class DomainService:
             await self._listeners.of_all(old)  # when the command ends, no node serves it any more
         return api.Activated(changed=before != (command.domain, command.certificate))
 
-    async def _check_version(self, call: Call[Q]) -> None:
+    async def _check_version[Q: msgspec.Struct](self, call: Call[Q]) -> None:
         """An older node would stop at the log entry. Raises Conflict."""
         (await self._node.cluster.read(left_s(call))).roster.require_version(DOMAIN_SINCE, "a domain")
 

@@ -11,7 +11,7 @@ import zlib
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import accumulate
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -27,8 +27,8 @@ LABEL_CHARACTERS_MAX: Final = 60
 MARKS: Final = 64
 """With this many hashes, the estimate of distinct rows is accurate to about an eighth."""
 
-Cell: TypeAlias = float | str | None
-Row: TypeAlias = Mapping[str, Cell]
+type Cell = float | str | None
+type Row = Mapping[str, Cell]
 
 
 class Column(msgspec.Struct, frozen=True, array_like=True, gc=False):

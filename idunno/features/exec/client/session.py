@@ -12,7 +12,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from typing import BinaryIO, Final, TypeVar
+from typing import BinaryIO, Final
 
 from msgspec.structs import replace
 
@@ -30,8 +30,6 @@ CHUNK_BYTES: Final = 256 * 1024
 WAKE_S: Final = 1.0
 """The wait for a cancelled read. That of a file without a descriptor cannot be woken."""
 CAPTURED_BYTES_MAX: Final = 64 * 1024**2
-
-T = TypeVar("T")
 
 
 class ExecSession:
@@ -141,7 +139,7 @@ async def _read(file: BinaryIO, woken: int, waker: int) -> bytes:
         raise
 
 
-def _in_own_thread(work: Callable[[], T]) -> asyncio.Future[T]:
+def _in_own_thread[T](work: Callable[[], T]) -> asyncio.Future[T]:
     """A file may block for days. It must neither fill the loop's pool, nor delay the exit."""
     outcome: Future[T] = Future()
     outcome.set_running_or_notify_cancel()
@@ -160,7 +158,7 @@ def _wait_until_readable(file: BinaryIO, woken: int) -> bool:
     """False: `woken` has become readable instead."""
     try:
         descriptor = file.fileno()
-    except (OSError, AttributeError):  # it is in memory
+    except OSError, AttributeError:  # it is in memory
         return True
     if os.uname().sysname == "Darwin":  # `poll` fails for the terminals of macOS
         return woken not in select.select([descriptor, woken], [], [])[0]

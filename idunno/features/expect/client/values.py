@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
 from statistics import median_low
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from idunno.inputs.common.cells import number
 from idunno.scheduler.api.example_check import OF_LARGEST, RELATIVE
@@ -26,7 +26,7 @@ FLOAT32_ERROR: Final = 1e-7
 """Relative. A rounded float32 is that far from its decimal."""
 _DATE: Final = re.compile(r"\d{4}-\d\d-\d\d")
 
-Place: TypeAlias = tuple[str | int, ...]
+type Place = tuple[str | int, ...]
 """The keys and positions that lead to a value in an output."""
 
 
@@ -161,6 +161,6 @@ def parsed(cell: Any) -> Any:
     for text in texts:
         try:
             return json.loads(text)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             continue
     return cell

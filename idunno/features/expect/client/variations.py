@@ -6,7 +6,7 @@ import random
 from collections import Counter
 from collections.abc import Callable, Collection
 from dataclasses import replace
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import pyarrow as pa
 
@@ -23,7 +23,7 @@ from idunno.models.signature import BYTES, DATETIME, TEXT, Column, Signature, ta
 
 ALONE_ROWS_MAX: Final = 1_000
 _JSON_TYPES: Final = (pa.null(), pa.bool_(), pa.int64(), pa.float64(), pa.string(), pa.large_string())
-_Order: TypeAlias = Callable[[list[str]], list[str]]
+type _Order = Callable[[list[str]], list[str]]
 
 
 def rows_to_send_alone(table: ExpectedTable, inputs: Inputs) -> list[int]:

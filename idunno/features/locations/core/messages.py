@@ -6,7 +6,7 @@ Every request gets exactly one last response, also if it is cancelled.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -17,8 +17,6 @@ PAGE_FILES: Final = 1000
 SAMPLE_FILES: Final = 8
 REQUESTS_MAX: Final = 64
 """In progress at once."""
-
-T = TypeVar("T")
 
 
 class InFolder(msgspec.Struct, frozen=True, tag=True):
@@ -93,6 +91,6 @@ def encode(message: Request | Response) -> bytes:
     return len(body).to_bytes(4) + body
 
 
-async def receive(read_exactly: Callable[[int], Awaitable[bytes]], kind: type[T]) -> T:
+async def receive[T](read_exactly: Callable[[int], Awaitable[bytes]], kind: type[T]) -> T:
     size = int.from_bytes(await read_exactly(4))
     return msgspec.msgpack.decode(await read_exactly(size), type=kind)

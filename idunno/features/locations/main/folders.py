@@ -44,7 +44,7 @@ class SharedFolder:
     def __init__(self, root: str, node_directory: Path) -> None:
         self._root, self._node_directory = root, node_directory
 
-    async def pages(self, folder: str) -> AsyncGenerator[list[Entry], None]:
+    async def pages(self, folder: str) -> AsyncGenerator[list[Entry]]:
         with closing(walk(self._root, folder)) as files:
             while page := await in_thread(lambda: list(islice(files, PAGE_FILES))):
                 yield page

@@ -59,7 +59,7 @@ class ObjectStore:
         self._bare_tags: set[str] = set()  # buckets that match an ETag only without its quotes
         self._refusing: set[tuple[str, bool]] = set()  # folders with 501, and if to a create
 
-    async def pages(self, folder: str, *, only_plain: bool = False) -> AsyncGenerator[list[Entry], None]:
+    async def pages(self, folder: str, *, only_plain: bool = False) -> AsyncGenerator[list[Entry]]:
         bucket, prefix = await self._open(folder)
         try:
             async for page in bucket.pages(prefix, PAGE_FILES, only_plain=only_plain):
@@ -200,7 +200,7 @@ class ObjectStore:
         try:
             async with self._reads:
                 await bucket.request("read", key, get)
-        except (Conflict, NotFound, InvalidArgument):  # the last for a range beyond its new end
+        except Conflict, NotFound, InvalidArgument:  # the last for a range beyond its new end
             check_read(folder, file, await self.stat(folder, file.name))
             raise
 

@@ -34,7 +34,7 @@ async def run(directory: Path) -> None:
     try:
         while True:
             transfers.take(await messages.receive(reader.readexactly, Request))
-    except (asyncio.IncompleteReadError, ConnectionError):
+    except asyncio.IncompleteReadError, ConnectionError:
         os._exit(0)  # without waiting for threads, which a mount may block
 
 

@@ -116,7 +116,7 @@ def entry_at(directory: int, name: str, *, refresh: bool = False) -> Entry | Non
     return None if stat.S_ISDIR(status.st_mode) else entry_of(name, status)
 
 
-def walk(root: str, folder: str, *, skips_denied: bool = False) -> Generator[Entry, None, None]:
+def walk(root: str, folder: str, *, skips_denied: bool = False) -> Generator[Entry]:
     """The files below `folder`, sorted by name. Hidden folders are not entered."""
 
     def below(directory: int, prefix: str) -> Iterator[Entry]:

@@ -129,7 +129,7 @@ class Probes:
                 return
             except PermissionDenied as error:
                 denial = error
-            except (Conflict, NotFound, InvalidArgument):  # it has just changed, or is archived
+            except Conflict, NotFound, InvalidArgument:  # it has just changed, or is archived
                 continue
         if denial is not None:
             raise denial

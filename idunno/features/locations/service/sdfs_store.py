@@ -14,7 +14,7 @@ from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from itertools import accumulate, groupby
-from typing import Final, TypeVar
+from typing import Final
 
 from idunno.base.disk import Buffer, Disk, opened
 from idunno.base.errors import Conflict, NotFound, Unavailable
@@ -34,8 +34,6 @@ from idunno.sdfs.core.block_id import Offload
 TRANSFER_S: Final = 900.0
 CALLS_AT_ONCE: Final = 16
 DOWNLOADS_AT_ONCE: Final = 2
-
-T = TypeVar("T")
 
 
 class SdfsStore:
@@ -166,7 +164,7 @@ class SdfsStore:
         return namespace
 
 
-async def _in_batches(items: Sequence[T], call: Callable[[T], Awaitable[None]]) -> None:
+async def _in_batches[T](items: Sequence[T], call: Callable[[T], Awaitable[None]]) -> None:
     for at in range(0, len(items), CALLS_AT_ONCE):
         for error in await asyncio.gather(*map(call, items[at : at + CALLS_AT_ONCE]), return_exceptions=True):
             if error is not None:

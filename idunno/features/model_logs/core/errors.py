@@ -11,13 +11,13 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import zip_longest
-from typing import Final, Literal, NamedTuple, TypeAlias
+from typing import Final, Literal, NamedTuple
 from zlib import crc32
 
 from idunno.features.model_logs.core.lines import Line, size_of
 
-Category: TypeAlias = Literal["traceback", "note", "request"]
-Kind: TypeAlias = tuple[int, int, int]
+type Category = Literal["traceback", "note", "request"]
+type Kind = tuple[int, int, int]
 """Checksums of what an error has in common with others, from the coarsest to the finest."""
 
 KEPT_BYTES: Final[Mapping[Category, int]] = {"traceback": 1024 * 1024, "note": 256 * 1024, "request": 256 * 1024}

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -36,7 +36,7 @@ ERRORS: Final = 0
 """The `first_us` of a file of errors."""
 _NAME: Final = re.compile(r"([\w.-]+)@(\d+)-v(\d+)\.jsonl")
 
-_Row: TypeAlias = tuple[int, int, int, str]
+type _Row = tuple[int, int, int, str]
 _LINE: Final = msgspec.json.Decoder(_Row)
 _ERROR: Final = msgspec.json.Decoder(tuple[int, Category, Kind, list[_Row]])
 
@@ -178,7 +178,7 @@ class LogFiles:
     async def _read(self, file: _File) -> bytes:
         try:
             return await self._disk.read_all(file.path, bytes_max=FILE_BYTES_MAX)
-        except (NotFound, Corrupt):  # it has just been rotated, or is too large to be ours
+        except NotFound, Corrupt:  # it has just been rotated, or is too large to be ours
             return b""
 
 

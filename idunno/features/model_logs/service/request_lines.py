@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -22,7 +22,7 @@ BATCHES_MAX: Final = 256
 SECRETS_S: Final = 0.5
 """It takes time only if this node lacks their key."""
 
-SecretsOf: TypeAlias = Callable[[str, int], Awaitable[Mapping[str, str]]]
+type SecretsOf = Callable[[str, int], Awaitable[Mapping[str, str]]]
 """Returns the secrets of a model's version. Raises IdunnoError."""
 
 
@@ -55,7 +55,7 @@ class RequestLines:
         try:
             async with asyncio.timeout(SECRETS_S):
                 secrets = await self._secrets_of(model, version)
-        except (IdunnoError, TimeoutError):  # any part of a path may be one
+        except IdunnoError, TimeoutError:  # any part of a path may be one
             masked = [one.masked(lambda _: MASK) for one in requests]
         else:
             masked = await self._offload(partial(_masked, requests, secrets))

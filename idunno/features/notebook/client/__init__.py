@@ -10,16 +10,13 @@ from contextlib import AsyncExitStack
 from contextvars import ContextVar
 from functools import wraps
 from pathlib import Path
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.client.connection.base import Base
 from idunno.features.notebook.client.gate import Check, Encode
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.repositories import Choices
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _CALLERS_SETTINGS: Final = ContextVar[dict[str, Any]]("settings of scikit-learn")
 
@@ -49,7 +46,7 @@ async def save_object(
     return found, ExampleComparison(fitted, encode).check
 
 
-def with_callers_settings(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+def with_callers_settings[**P, T](method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
     """For a method that runs in another thread: `sklearn.set_config` applies to one thread only."""
 
     @wraps(method)

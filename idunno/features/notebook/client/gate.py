@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -19,10 +19,9 @@ from idunno.scheduler.api.example_check import CHECK_EXAMPLE, STEP_BYTES_MAX, ST
 
 REFUSE_S: Final = 2.0
 
-T = TypeVar("T")
-Encode: TypeAlias = Callable[[Any, Signature | None, Options], tuple[bytes, str]]
+type Encode = Callable[[Any, Signature | None, Options], tuple[bytes, str]]
 """Makes a request's file of rows, and its kind, as `predict` does."""
-Check: TypeAlias = Callable[["Gate"], Awaitable[str]]
+type Check = Callable[["Gate"], Awaitable[str]]
 """Returns what it has shown, to follow "version 2". Any exception refuses the version."""
 
 
@@ -73,7 +72,7 @@ class Gate:
             await self._send(rows=content[offset : offset + STEP_BYTES_MAX], offset=offset, has_more=True)
         return await self._send(rows=content[last:], offset=last, kind=kind, wait_s=STEP_S)
 
-    async def compute(self, function: Callable[..., T], *arguments: Any) -> T:
+    async def compute[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Call a function in a thread, and meanwhile show the worker that the client is there."""
         result = asyncio.ensure_future(asyncio.to_thread(function, *arguments))
         try:

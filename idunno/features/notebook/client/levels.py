@@ -61,7 +61,7 @@ def _rows(example: Any, name: str | int, cells: Sequence[Any], levels: Sequence[
 
 
 def _same(first: list[Any], second: list[Any] | None) -> bool:
-    return second is not None and all(map(_same_array, first, second))
+    return second is not None and all(map(_same_array, first, second, strict=False))
 
 
 def _same_array(first: Any, second: Any) -> bool:

@@ -69,7 +69,7 @@ def dump(model: Any, path: Path, packages: Packages, example: ExampleCells) -> C
             pickler = _Pickler(file, contents, packages, example, registrations)
             try:
                 pickler.dump(model)
-            except (InvalidArgument, OSError):
+            except InvalidArgument, OSError:
                 raise
             except Exception as error:
                 why = str(error).partition("\n")[0]

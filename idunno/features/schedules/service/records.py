@@ -7,7 +7,7 @@ one can be deleted at any time, and a crash before the next write loses nothing.
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -64,9 +64,6 @@ class Schedule(msgspec.Struct, frozen=True):
         return self.settings.spec.name
 
 
-R = TypeVar("R", Settings, Runs)
-
-
 class ScheduleRecords:
     """All methods raise IdunnoError. What they return is at least as new as the state machine."""
 
@@ -120,7 +117,7 @@ class ScheduleRecords:
                 with suppress(NotFound):  # the previous leader has deleted it
                     await self._files.delete(file)
 
-    async def _find(self, file: str, kind: type[R]) -> R | None:
+    async def _find[R: (Settings, Runs)](self, file: str, kind: type[R]) -> R | None:
         record = await self._records.find(file, kind)
         stored = self._machine.namespace.find(file)
         if record is None or stored is None or stored.version != record.version:

@@ -38,7 +38,7 @@ def unseal(key: bytes, owner: str, name: str, sealed: bytes) -> dict[str, str]:
         return msgspec.msgpack.decode(
             AESSIV(key).decrypt(sealed[ID_BYTES:], _context(owner, name)), type=dict[str, str]
         )
-    except (InvalidTag, ValueError):
+    except InvalidTag, ValueError:
         raise Corrupt(f"{name} was not encrypted for {owner}: deploy the model again") from None
 
 

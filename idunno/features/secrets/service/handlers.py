@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
+import msgspec
+
 from idunno.base.errors import Conflict, ModelFailed, PermissionDenied
 from idunno.base.ids import Index, NodeId, check_label
 from idunno.base.text import one_line, some_of
@@ -21,7 +23,7 @@ from idunno.features.secrets.core.sealing import KEY_FILE, seal, unseal
 from idunno.features.secrets.service.key_ring import KeyRing
 from idunno.models.hosted.variables import checked_variables
 from idunno.node.system.context import NodeContext
-from idunno.wire.calls import Call, Empty, Method, Q, left_s
+from idunno.wire.calls import Call, Empty, Method, left_s
 from idunno.wire.fan_out import ask_all
 from idunno.worker.hosting.host import ModelHost
 
@@ -75,7 +77,7 @@ class SecretService:
 
     # -- for clients -------------------------------------------------------------------------------
 
-    async def _user(self, call: Call[Q]) -> str:
+    async def _user[Q: msgspec.Struct](self, call: Call[Q]) -> str:
         """The caller, once this node is up to date. Raises Conflict, PermissionDenied."""
         machine = await self._node.cluster.read(left_s(call))
         machine.roster.require_version(api.SINCE, "a secret")
@@ -145,7 +147,7 @@ class SecretService:
         versions = self._versions_with(await self._user(call), call.request.name)
         return await self.restarts_of(versions, api.RESTARTS, call)
 
-    async def restarts_of(
+    async def restarts_of[Q: msgspec.Struct](
         self, versions: list[ModelRecord], method: Method[Q, api.Restarts], call: Call[Q]
     ) -> api.Restarts:
         """Where these versions still have earlier values. Their workers get the same call."""

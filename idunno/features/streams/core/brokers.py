@@ -8,13 +8,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 import msgspec
 
 from idunno.features.streams.api import StreamSpec
 
-Headers: TypeAlias = Sequence[tuple[str, bytes | None]]
+type Headers = Sequence[tuple[str, bytes | None]]
 
 
 class Message(msgspec.Struct, frozen=True, gc=False):

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from concurrent import futures
 from itertools import accumulate, takewhile
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from msgspec.structs import replace
 
@@ -18,8 +18,6 @@ from idunno.features.streams.api import BATCH_BYTES, BATCH_MESSAGES_MAX, Input, 
 from idunno.features.streams.core.brokers import Consumer, Message, Producer
 from idunno.features.streams.core.messages import ERROR, OWN_FAULTS, dead_letter_of, output_of, request_of, stub_of
 from idunno.formats.detection import framing_fault
-
-T = TypeVar("T")
 
 POLL_S: Final = 0.5
 LAG_S: Final = 1.0
@@ -186,7 +184,7 @@ class Pump:
         producer.send(messages)
         return self._persist(producer.flush)
 
-    def _persist(self, call: Callable[[], T]) -> T:
+    def _persist[T](self, call: Callable[[], T]) -> T:
         """Repeat a call of a broker until it succeeds."""
         pause_s = PAUSE_S
         while True:

@@ -27,7 +27,7 @@ from idunno.features.tracing.core.spans import context_of, span_id, with_stages
 from idunno.gateway.inference.core.history import KEPT_MAX, PastRequest
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.handlers.jobs import visible
-from idunno.wire.calls import A, Actor, Call, Empty, Method, Q, Role, left_s
+from idunno.wire.calls import Actor, Call, Empty, Method, Role, left_s
 from idunno.worker.core.task_times import TaskTimes
 
 TIMEOUT_S: Final = 3.0
@@ -239,7 +239,7 @@ class TraceService:
         for job in jobs:
             try:
                 found.append(visible(self._node.machine, job, actor))
-            except (NotFound, PermissionDenied):  # it is forgotten, or another user's in the same trace
+            except NotFound, PermissionDenied:  # it is forgotten, or another user's in the same trace
                 continue
         return found
 
@@ -266,7 +266,9 @@ class TraceService:
                 f"{lost:,} of {done:,} tasks are no longer known: workers keep only recent ones, until they restart"
             )
 
-    async def _ask_all(self, method: Method[Q, A], request: Q, silent: dict[str, str]) -> Sequence[A]:
+    async def _ask_all[Q: msgspec.Struct, A: msgspec.Struct](
+        self, method: Method[Q, A], request: Q, silent: dict[str, str]
+    ) -> Sequence[A]:
         members = [member for member in self._node.members() if member.state != "left" and member.name not in silent]
         silent |= {member.name: member.state for member in members if not member.is_alive}
         names = {member.node: member.name for member in members if member.is_alive}

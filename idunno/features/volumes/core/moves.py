@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeAlias
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.machine_state import MachineState
@@ -11,7 +10,7 @@ from idunno.coordinator.state_machine.schema.records import ModelRecord, may_wor
 from idunno.coordinator.state_machine.schema.volumes import VolumeRecord
 from idunno.features.volumes.core.views import state_of
 
-Able: TypeAlias = Callable[[ModelRecord], list[NodeId]]
+type Able = Callable[[ModelRecord], list[NodeId]]
 """The present nodes that could run a version."""
 
 

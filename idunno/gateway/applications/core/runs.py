@@ -245,7 +245,7 @@ class Run:
             return source
         try:  # an earlier stage may have written some, or only this variant reads them from the body
             return attach(source, {}, None, envelopes.split(source.content, signature, declared_by(routes)))[0]
-        except (InvalidArgument, TooLarge):
+        except InvalidArgument, TooLarge:
             return source  # the model's process reports it
 
     # -- called by the stage requests --------------------------------------------------------------

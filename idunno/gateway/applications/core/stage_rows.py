@@ -88,7 +88,7 @@ def rows_of(body: Body) -> list[bytes] | None:
     try:  # Python and pandas write NaN and Infinity, which JSON lacks
         rows = list(map(json.loads, body.content.splitlines())) if body.kind == "jsonl" else json.loads(body.content)
         return [json.dumps(row).encode() for row in rows] if isinstance(rows, list) else None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 
@@ -110,7 +110,7 @@ def differences(one: Outputs, other: Outputs, part: str = "") -> list[str]:
             left, right = _parts(left, part), _parts(right, part)
         except ModelFailed:
             return ["different"] * len(left)
-    return list(map(difference, left, right)) if len(left) == len(right) else ["different"] * len(left)
+    return list(map(difference, left, right, strict=True)) if len(left) == len(right) else ["different"] * len(left)
 
 
 def _parts(rows: Sequence[bytes], name: str) -> list[bytes]:

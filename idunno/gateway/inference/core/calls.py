@@ -13,7 +13,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable
 from functools import cached_property
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 import msgspec
 
@@ -52,8 +52,8 @@ SWEEP_S: Final = 0.5
 """How late a timeout may be noticed. A timer for each step would slow a generator down."""
 MISMATCH: Final = "the model's process sent a response that does not match the request"
 
-Outcome: TypeAlias = Outputs | IdunnoError
-PollerKey: TypeAlias = tuple[str, int, Pin, int]  # model, version, process, and a generator's id or 0
+type Outcome = Outputs | IdunnoError
+type PollerKey = tuple[str, int, Pin, int]  # model, version, process, and a generator's id or 0
 
 
 class Timer(Protocol):
@@ -417,5 +417,5 @@ def check_api(route: ModelRoute, api: str) -> None:
 def _progress_in(outputs: Outputs) -> list[Progress] | ModelFailed:
     try:
         return decode_progress(outputs.values[0])
-    except (IdunnoError, IndexError):
+    except IdunnoError, IndexError:
         return ModelFailed(MISMATCH)

@@ -2,7 +2,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -12,7 +12,7 @@ from idunno.scheduler.core.common.messages import Demand
 DURATION_BITS: Final = 6
 """Significant bits of a duration. That is accurate to 3 %, and leaves few distinct values."""
 
-Key: TypeAlias = tuple[str, int]  # model, version
+type Key = tuple[str, int]  # model, version
 
 
 class _Counts:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -20,7 +20,7 @@ KEPT_MAX: Final = 1_000
 ERROR_CHARACTERS_MAX: Final = 300
 PATH_BYTES_MAX: Final = 200
 
-Target: TypeAlias = tuple[str, bytes]
+type Target = tuple[str, bytes]
 """A request's method, and its path without the query."""
 NO_TARGET: Final[Target] = "", b""
 
@@ -67,7 +67,7 @@ class PastRequest(msgspec.Struct, frozen=True, kw_only=True):
     """These two are known for a web app's requests, and for others that failed over HTTP."""
 
 
-Entry: TypeAlias = tuple[int, str, int, str, int, str, int, float, float, RoundTrip | None, float, float, int, Target]
+type Entry = tuple[int, str, int, str, int, str, int, float, float, RoundTrip | None, float, float, int, Target]
 """Number, model, version, client, status, error, rows; when it began and was queued; its trip; when
 its outcome was known, and when that was written; the number in its id; its target."""
 

@@ -5,7 +5,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -21,8 +21,7 @@ from idunno.models.parameters import (
     without_contributions,
 )
 
-Content = TypeVar("Content", bound=Body | PackedRows)
-Declared: TypeAlias = tuple[str, ...] | None
+type Declared = tuple[str, ...] | None
 """The names of parameters. None: only the model's process knows them."""
 
 
@@ -40,7 +39,7 @@ def declared_by(routes: Iterable[ModelRoute | None]) -> Declared:
     return tuple(names)
 
 
-def attach(
+def attach[Content: Body | PackedRows](
     content: Content, offered: Mapping[str, Any], declared: Declared, found: envelopes.Split | None = None
 ) -> tuple[Content, str]:
     """Put `offered`, and what was `found` in the body, into the content's options. Also returns a
@@ -69,7 +68,7 @@ def attach(
     return replace(content, options=options.encode(replace(chosen, params=params, offered=offered))), note
 
 
-def select(content: Content, declared: Declared) -> Content:
+def select[Content: Body | PackedRows](content: Content, declared: Declared) -> Content:
     """The content for one model of an application: with only the parameters that it declares."""
     if not content.options:
         return content
@@ -79,7 +78,9 @@ def select(content: Content, declared: Declared) -> Content:
     return replace(content, options=options.encode(replace(chosen, params={}, offered=offered)))
 
 
-def take_contributions(content: Content, routes: Iterable[ModelRoute]) -> tuple[Content, bool]:
+def take_contributions[Content: Body | PackedRows](
+    content: Content, routes: Iterable[ModelRoute]
+) -> tuple[Content, bool]:
     """The content without the built-in parameter, and whether that was true. `routes`: the models,
     which may have their own of that name. Raises InvalidArgument."""
     chosen = options.decode(content.options)
@@ -90,7 +91,7 @@ def take_contributions(content: Content, routes: Iterable[ModelRoute]) -> tuple[
     return replace(content, options=options.encode(rest)), wants_contributions(given)
 
 
-def with_contributions(content: Content) -> Content:
+def with_contributions[Content: Body | PackedRows](content: Content) -> Content:
     chosen = options.decode(content.options)
     return replace(content, options=options.encode(replace(chosen, params=chosen.params | _CONTRIBUTIONS)))
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from collections.abc import Hashable, Iterator
-from typing import Final, TypeAlias
+from typing import Final
 
 from idunno.base.errors import Exhausted
 from idunno.gateway.inference.core.parts import RequestPart, SplitRequest
@@ -35,7 +35,7 @@ RELAYED: Final = "relayed"
 STREAMS: Final = "streams"
 ALONE: Final = "alone"
 
-Key: TypeAlias = tuple[bool, str, bytes]
+type Key = tuple[bool, str, bytes]
 
 
 class Subqueue:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from idunno.gateway.inference.core.request import RoundTrip
 
@@ -97,10 +97,9 @@ class LatencyTracker:
         return seconds
 
 
-Tracker = TypeVar("Tracker", bound=LatencyTracker)
-
-
-def better_of_two(replicas: Sequence[Tracker], now: float, rng: random.Random) -> Tracker | None:
+def better_of_two[Tracker: LatencyTracker](
+    replicas: Sequence[Tracker], now: float, rng: random.Random
+) -> Tracker | None:
     """The quicker of two random replicas that have room."""
     free = [replica for replica in replicas if replica.has_room]
     drawn = rng.sample(free, 2) if len(free) > 1 else free

@@ -95,7 +95,7 @@ def _row(body: bytes) -> Body:
     try:
         try:
             return Body(b"[%b]" % bytes(msgspec.json.decode(body, type=_Query).input), "json")
-        except (msgspec.MsgspecError, RecursionError):
+        except msgspec.MsgspecError, RecursionError:
             return Body(msgspec.json.encode([body.decode()]), "json")
     except UnicodeDecodeError:
         return Body(body)

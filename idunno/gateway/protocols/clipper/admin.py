@@ -17,7 +17,7 @@ import hashlib
 import re
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -37,7 +37,6 @@ from idunno.wire.calls import Role
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
 
-T = TypeVar("T")
 
 # The labels of an application: its default as the client wrote it, and its model.
 DEFAULT, LINK = "clipper-default", "clipper-link"
@@ -317,7 +316,7 @@ class _Call:
 
     # -- inside ------------------------------------------------------------------------------------
 
-    def _get(self, key: str, kind: type[T]) -> T:
+    def _get[T](self, key: str, kind: type[T]) -> T:
         if key not in self._given:
             raise Refused(f"Error parsing JSON: JSON object does not have required key: {key}.")
         try:

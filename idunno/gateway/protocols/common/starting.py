@@ -25,7 +25,7 @@ def until_caught_up(backend: Backend, early: Router, usual: Router) -> Router:
             raise NotReady(CATCHING_UP)
         try:
             early(request)
-        except (NoRoute, MethodNotAllowed):
+        except NoRoute, MethodNotAllowed:
             raise NotReady(CATCHING_UP) from None
         return handle
 

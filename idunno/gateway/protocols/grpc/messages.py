@@ -5,7 +5,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from google.protobuf.message import DecodeError as ProtobufError
@@ -15,7 +15,7 @@ from idunno.gateway.http.request import Request
 from idunno.gateway.http.router import HttpRoute
 from idunno.wire.calls import Role
 
-Serve: TypeAlias = Callable[[Request, Any], None]
+type Serve = Callable[[Request, Any], None]
 """Takes the request and its message."""
 
 INFERENCE: Final = "inference.GRPCInferenceService"

@@ -13,7 +13,7 @@ import hashlib
 import re
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -37,7 +37,6 @@ if TYPE_CHECKING:
     from idunno.client.api import Cluster
     from idunno.scheduler.api.calls import ModelInfo
 
-T = TypeVar("T")
 
 KIND, PIPELINE, TRANSPORT = "hydro", "hydro-pipeline", "hydro-transport"
 """Labels. Those of the parts, as the client named them, are `hydro-1`, `hydro-2` and so on."""
@@ -339,7 +338,7 @@ class _Manager:
 
     # -- inside ------------------------------------------------------------------------------------
 
-    def _get(self, key: str, kind: type[T], default: T | None = None) -> T:
+    def _get[T](self, key: str, kind: type[T], default: T | None = None) -> T:
         value = _read(self._request.body, dict[str, Any]).get(key)
         if value is None and default is not None:
             return default
@@ -520,7 +519,7 @@ def _runtime(info: ModelInfo, version: int) -> dict[str, Any]:
     }
 
 
-def _read(body: bytes, kind: type[T]) -> T:
+def _read[T](body: bytes, kind: type[T]) -> T:
     if len(body) > JSON_BYTES_MAX:
         raise InvalidArgument(f"this route takes at most {JSON_BYTES_MAX} bytes; /api/v1/serve/NAME takes more")
     return decode_json(

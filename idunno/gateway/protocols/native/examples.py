@@ -58,7 +58,7 @@ def body(signature: Signature, input_type: str = "") -> Any:
     if signature.example:
         try:
             found = msgspec.json.decode(signature.example)
-        except (msgspec.DecodeError, RecursionError):
+        except msgspec.DecodeError, RecursionError:
             return signature.example
         return found if isinstance(found, list | dict) else [found]
     shapes = [_shape(spec) for spec in signature.inputs if not _is_image(signature, spec)]

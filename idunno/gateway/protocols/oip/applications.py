@@ -55,7 +55,7 @@ def as_tensors(outputs: Outputs) -> Outputs:
     note = outputs.note
     if isinstance(outputs, ApplicationResponse) and outputs.default:
         note = join_notes(f"this is the default: {outputs.default}", note)
-    return Outputs(0, (), tuple(map(_tensor, columns, columns.values())), note)
+    return Outputs(0, (), tuple(map(_tensor, columns, columns.values(), strict=True)), note)
 
 
 def _tensor(name: str, column: Sequence[Any]) -> Tensor:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable, Iterator
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
@@ -45,7 +45,7 @@ _NS: Final = 1_000_000_000
 _UNREAD: Final = Body(b"")
 
 
-ReadLarge: TypeAlias = Callable[[ModelRoute, bytes, int | None], Awaitable[tuple[oip.ParsedRequest, PackedRows | Body]]]
+type ReadLarge = Callable[[ModelRoute, bytes, int | None], Awaitable[tuple[oip.ParsedRequest, PackedRows | Body]]]
 """Reads a large request without blocking the others (reader_process.py)."""
 
 

@@ -164,7 +164,7 @@ def model_in(body: bytes) -> str:
 def _streams(body: bytes) -> bool:
     try:
         return msgspec.json.decode(body, type=_Streamed).stream
-    except (msgspec.MsgspecError, RecursionError):  # the model says what is wrong
+    except msgspec.MsgspecError, RecursionError:  # the model says what is wrong
         return False
 
 
@@ -189,7 +189,7 @@ def _form(request: Request) -> Opening:
 def _fields_of(event: bytes) -> dict[str, Any]:
     try:
         return msgspec.json.decode(event, type=dict[str, Any])
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):  # [DONE]
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:  # [DONE]
         return {}
 
 

@@ -116,6 +116,6 @@ def _as_returned(output: bytes) -> tuple[bytes, bytes]:
     if output.startswith(b'{"b64":'):
         try:
             return base64.b64decode(msgspec.json.decode(output, type=_Bytes).b64, validate=True), BINARY
-        except (ValueError, msgspec.ValidationError):  # an object of the model's own
+        except ValueError, msgspec.ValidationError:  # an object of the model's own
             return output, JSON
     return output, JSON

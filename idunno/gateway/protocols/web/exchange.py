@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from functools import lru_cache, partial
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -35,7 +35,7 @@ from idunno.models.hosted.web import Headers, WebRequest, is_heartbeat
 UNAVAILABLE: Final = "the app cannot respond now: for the reason, run `idunno status` or `idunno trace X-REQUEST-ID`"
 """For all errors at a public address. The true one may name nodes, users or the app's code."""
 _is_address: Final = re.compile(r"[0-9.]{7,15}|[0-9a-fA-F]{0,4}:[0-9a-fA-F:.]{1,44}").fullmatch
-CheckAccess: TypeAlias = Callable[[str, KeyState | None], None]
+type CheckAccess = Callable[[str, KeyState | None], None]
 """Takes a model and a key. Raises IdunnoError once that caller may no longer use the app."""
 
 

@@ -1,7 +1,7 @@
 # Calls between workers and the scheduler. The calls of clients are in api/.
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -16,7 +16,7 @@ from idunno.models.hosted.needs import ANY_NODE, Needs
 from idunno.models.hosted.network import NetworkFor
 from idunno.wire.calls import Empty, Method, Role
 
-Key: TypeAlias = tuple[str, int]  # model, version
+type Key = tuple[str, int]  # model, version
 
 
 class Lease(msgspec.Struct, frozen=True):

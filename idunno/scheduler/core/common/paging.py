@@ -2,7 +2,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -10,10 +10,8 @@ PAGE_BYTES_MAX: Final = 256 * 1024
 """The limit for a page's rows, not counting the last: about 10 ms of the loop. A single row is much
 smaller than the room that is left in a response."""
 
-R = TypeVar("R", bound=msgspec.Struct)
 
-
-def page(rows: Iterable[R]) -> tuple[list[R], bool]:
+def page[R: msgspec.Struct](rows: Iterable[R]) -> tuple[list[R], bool]:
     """The first of `rows`, at least one if there is any, and whether there are more. Rows of later
     pages are not made."""
     found: list[R] = []

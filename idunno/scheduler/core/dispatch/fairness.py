@@ -19,11 +19,9 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator
 from itertools import accumulate
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import msgspec
-
-K = TypeVar("K", bound=str)
 
 WEIGHT_ONE: Final = 1_000
 """Weights are whole thousandths, as in the registry."""
@@ -43,7 +41,7 @@ class _Share(msgspec.Struct):
     active: bool = False
 
 
-class FairClock(Generic[K]):
+class FairClock[K: str]:
     """Virtual times of competing keys. They are soft state: with a new clock all keys are equal."""
 
     def __init__(self) -> None:

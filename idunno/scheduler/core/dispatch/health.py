@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Set
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -34,7 +34,7 @@ PAUSE_FIRST_MS: Final = 5_000
 PAUSE_MAX_MS: Final = 300_000
 """One task in five minutes is a small price for noticing that a worker was repaired."""
 
-TaskKey: TypeAlias = tuple[str, int]  # job, task
+type TaskKey = tuple[str, int]  # job, task
 
 
 def failed_at(attempts: Iterable[Attempt]) -> frozenset[NodeId]:

@@ -2,7 +2,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TypeAlias
 
 import msgspec
 
@@ -66,5 +65,5 @@ class PollResult(msgspec.Struct, frozen=True):
     drop: tuple[Held, ...] = ()
 
 
-Output: TypeAlias = PollResult | FailAttempt
+type Output = PollResult | FailAttempt
 """Write a FailAttempt into the log, and call `ended` when it is applied."""

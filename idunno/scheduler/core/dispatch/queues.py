@@ -19,7 +19,7 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Callable, Collection, Iterable
 from functools import cache
-from typing import Final, NamedTuple, Protocol, TypeAlias
+from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -33,8 +33,8 @@ PLAN: Final = -1
 PATIENCE_MS: Final = 30_000
 """How long a task waits for a worker on which it has not failed yet."""
 
-FailedOn: TypeAlias = frozenset[NodeId]
-Versions: TypeAlias = tuple[tuple[str, int], ...]
+type FailedOn = frozenset[NodeId]
+type Versions = tuple[tuple[str, int], ...]
 NO_NODES: Final[FailedOn] = frozenset()
 
 
@@ -150,7 +150,7 @@ class _RetryGroup(msgspec.Struct):
 
 
 # client -> (order, job) of its jobs, rising
-_Lists: TypeAlias = dict[str, dict[History, list[tuple[int, str]]]]
+type _Lists = dict[str, dict[History, list[tuple[int, str]]]]
 
 
 class _Model(msgspec.Struct):

@@ -22,7 +22,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -37,7 +37,7 @@ from idunno.coordinator.state_machine.schema.records import (
 )
 from idunno.models.hosted.replication import WorkerCounts, is_one_process
 
-ZoneOf: TypeAlias = Callable[[NodeId], str]
+type ZoneOf = Callable[[NodeId], str]
 FEW_NODES: Final = 5
 """With at least this many nodes the scheduler does no work for models, because four other nodes are
 left for that."""

@@ -25,7 +25,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Mapping, Sequence, Set
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -126,7 +126,7 @@ class Shortage(msgspec.Struct, frozen=True):
     why: str
 
 
-Change: TypeAlias = Keep | Move | Shortage
+type Change = Keep | Move | Shortage
 
 
 def place(state: State, now_ms: int) -> list[Change]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import NodeId
@@ -24,10 +24,10 @@ from idunno.models.hosted.replication import WorkerCounts
 REPLICAS_MAX: Final = 200
 """Of one version. Each change writes the deployment's whole list to the log."""
 
-Role: TypeAlias = Literal["pending", "serving", "pinned", "superseded"]
+type Role = Literal["pending", "serving", "pinned", "superseded"]
 """In the order in which they get free cards. A canary or shadow counts as pinned."""
 ROLES: Final = ("pending", "serving", "pinned", "superseded")
-Able: TypeAlias = Callable[[ModelRecord], Sequence[NodeId]]
+type Able = Callable[[ModelRecord], Sequence[NodeId]]
 """The present nodes that could run a version, best first, as only the scheduler knows them."""
 
 

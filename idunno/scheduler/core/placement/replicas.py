@@ -14,7 +14,6 @@ Rule 6: A replica restarts for new settings only while no other of its version i
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import TypeAlias
 
 from msgspec.structs import replace
 
@@ -27,7 +26,7 @@ from idunno.scheduler.core.common.messages import ReplicaReport
 from idunno.scheduler.core.placement.free_cards import FreeCards, Spot
 from idunno.scheduler.core.placement.replica_goals import Goal
 
-Reports: TypeAlias = Mapping[NodeId, Sequence[ReplicaReport]]
+type Reports = Mapping[NodeId, Sequence[ReplicaReport]]
 """As in the last poll of each worker that has polled this scheduler."""
 
 

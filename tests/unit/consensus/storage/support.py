@@ -3,16 +3,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from idunno.base.ids import Index, Term
 from idunno.consensus.core.messages import Entry
 from idunno.consensus.storage.log import Log
 
-T = TypeVar("T")
 
-
-def run(work: Coroutine[Any, Any, T]) -> T:
+def run[T](work: Coroutine[Any, Any, T]) -> T:
     return asyncio.run(work)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import AsyncIterator, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 from hypothesis import given, settings
@@ -22,13 +22,12 @@ from idunno.consensus.storage.log_records import encode_state
 from tests.support.memory_disk import MemoryDisk
 from tests.support.seeds import examples
 
-T = TypeVar("T")
 A, B, C = (NodeId(name) for name in "abc")
 HEAD = files.Head(Index(7), Term(3), (A, B), Index(5))
 SMALL = 4096
 
 
-def run(work: Coroutine[Any, Any, T]) -> T:
+def run[T](work: Coroutine[Any, Any, T]) -> T:
     return asyncio.run(work)
 
 

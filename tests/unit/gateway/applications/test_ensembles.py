@@ -25,7 +25,7 @@ WEIGHTS = [None, [2, 1, 1], [0.1, 0.2, 0.3], [1 / 3, 0, 1 / 3]]
 
 def combined(mode, outputs, classes=None, weights=None, part=""):
     """The result of a request, which a job must reach with arrays."""
-    members = list(map(Member, "abc"[: len(outputs)], weights or [1.0] * 3, classes or [()] * 3))
+    members = list(map(Member, "abc"[: len(outputs)], weights or [1.0] * 3, classes or [()] * 3, strict=False))
     try:
         by_row = combine(mode, members, outputs, part)
     except ModelFailed:
@@ -56,7 +56,8 @@ def test_classifiers_equal_a_voting_classifier_also_in_ties(classes, weights):
     training = ROWS[:60], np.resize(classes, 60)
     models = {f"k{count}": KNeighborsClassifier(count).fit(*training) for count in (1, 2, 5)}
     outputs = [
-        list(map(classified, one.predict(ROWS).tolist(), one.predict_proba(ROWS).tolist())) for one in models.values()
+        list(map(classified, one.predict(ROWS).tolist(), one.predict_proba(ROWS).tolist(), strict=False))
+        for one in models.values()
     ]
     names = [list(map(str, sorted(classes)))] * 3
     hard, soft = (

@@ -163,5 +163,5 @@ class Style:
             frame = (frame.round() if self.dtype == "Int64" else frame).astype(dict.fromkeys(NUMBERS, self.dtype))
         try:
             return CONTAINERS[self.container](FLAWS[flaw](rng, frame) if flaw else frame)
-        except (ValueError, TypeError, LookupError):  # such as a string in a sparse matrix
+        except ValueError, TypeError, LookupError:  # such as a string in a sparse matrix
             return frame

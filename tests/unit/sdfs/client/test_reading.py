@@ -9,7 +9,7 @@ import random
 from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
 from types import SimpleNamespace
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import pytest
 
@@ -38,8 +38,6 @@ from tests.unit.sdfs.uploads import CONTENT, SMALL, uploaded
 from tests.unit.sdfs.world import CONFIG, USER, Node, World, content_of, run
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.usefixtures("small_blocks")]
-
-T = TypeVar("T")
 
 
 def rot(world: World, node: Node, content: bytes, at: int = 100) -> None:
@@ -227,7 +225,7 @@ def test_an_entry_node_that_starts_again_twice_says_nothing_about_the_block() ->
 
         yield SimpleNamespace(receive=receive, response=lambda: asyncio.sleep(0), stall_timeout=asyncio.timeout)
 
-    async def hashed(work: Callable[[], T]) -> T:
+    async def hashed[T](work: Callable[[], T]) -> T:
         return work()
 
     async def story() -> None:

@@ -75,7 +75,7 @@ class Blocks(RuleBasedStateMachine):
     def write_in_part(self, n: int, share: float) -> None:
         try:
             self._run(self._write(CONTENTS[n], send=int(len(CONTENTS[n]) * share)))
-        except (DecodeError, Exhausted):
+        except DecodeError, Exhausted:
             return
         raise AssertionError("a part was taken for the block")
 
@@ -85,7 +85,7 @@ class Blocks(RuleBasedStateMachine):
         self.disk.faults = {doing: "input/output error"}
         try:
             self._run(self._write(CONTENTS[n], send=len(CONTENTS[n])))
-        except (DiskFailed, Exhausted):
+        except DiskFailed, Exhausted:
             if block in self.said and block not in self.store.held():  # renamed, and the name not synced: in doubt
                 assert doing == "sync_directory"
                 self.disk.faults = {}

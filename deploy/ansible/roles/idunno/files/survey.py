@@ -28,7 +28,7 @@ def is_running(unit):
     return state["ActiveState"] == "active" and (state["NRestarts"] == "0" or age_s > STARTING_S)
 
 
-if sys.version_info < (3, 11):  # noqa: UP036
+if sys.version_info < (3, 11):
     sys.exit(f"idunno needs Python 3.11 or later: {GET_PYTHON}")
 node, prefix = map(Path, sys.argv[1:])
 head = "# Written by `idunno service install` for "

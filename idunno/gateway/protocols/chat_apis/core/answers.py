@@ -10,7 +10,7 @@ import io
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal
 
 import msgspec
 from msgspec import UNSET, Struct
@@ -24,8 +24,8 @@ from idunno.models.openai import ApiError
 CHARACTERS_MAX: Final = 4 * 2**20
 """Of one response: about a million tokens."""
 BLOCKS_MAX: Final = 4096
-Events: TypeAlias = Iterator[Json]
-BlockKind: TypeAlias = Literal["reasoning", "text", "call"]
+type Events = Iterator[Json]
+type BlockKind = Literal["reasoning", "text", "call"]
 
 
 class _Details(Struct):

@@ -5,16 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from itertools import groupby, islice
 from operator import itemgetter
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final
 
 import msgspec
 
 from idunno.models import request_fields
 from idunno.models.openai import ApiError
 
-Json: TypeAlias = dict[str, Any]
-Content: TypeAlias = str | list[Json]
-T = TypeVar("T")
+type Json = dict[str, Any]
+type Content = str | list[Json]
 
 STATELESS: Final = "nothing is stored, so send the whole conversation with each request"
 OPEN_CALLS_MAX: Final = 128
@@ -55,7 +54,7 @@ def given(fields: Mapping[str, Any]) -> Json:
     return {name: value for name, value in fields.items() if value is not None}
 
 
-def read(fields: Json, kind: type[T], where: str = "") -> T:
+def read[T](fields: Json, kind: type[T], where: str = "") -> T:
     """Null counts as absent. `where`: the path of the object in the request. Raises ApiError."""
     try:
         return msgspec.convert(given(fields), kind)

@@ -168,7 +168,7 @@ def _input(arguments: str) -> str:
     """The one string in a custom tool's arguments. Anything else is left for the tool to judge."""
     try:
         fields = msgspec.json.decode(arguments, type=Json)
-    except (msgspec.MsgspecError, RecursionError):
+    except msgspec.MsgspecError, RecursionError:
         return arguments
     text = fields.get("input") if len(fields) > 1 else next(iter(fields.values()), "")
     return text if isinstance(text, str) else arguments

@@ -16,7 +16,7 @@ import struct
 from collections.abc import Iterable, Sequence
 from functools import cache
 from itertools import chain
-from typing import Any, Final, Generic, Literal, TypeAlias, TypeVar
+from typing import Any, Final, Literal
 
 import msgspec
 
@@ -81,10 +81,7 @@ class InputTensor(msgspec.Struct, gc=False):
     data: msgspec.Raw = msgspec.Raw(b"")
 
 
-Number = TypeVar("Number")
-
-
-class FlatTensor(msgspec.Struct, Generic[Number], gc=False):
+class FlatTensor[Number](msgspec.Struct, gc=False):
     """An input as most clients write it, whose values are read in the same step."""
 
     name: str
@@ -105,7 +102,7 @@ class InferRequest(msgspec.Struct, gc=False):
     outputs: list[WantedOutput] | None = None
 
 
-class FlatRequest(msgspec.Struct, Generic[Number], gc=False):
+class FlatRequest[Number](msgspec.Struct, gc=False):
     inputs: list[FlatTensor[Number]]
     id: str | None = None
     parameters: dict[str, Any] | None = None
@@ -122,7 +119,7 @@ class Values(msgspec.Struct, gc=False):
     items: list[Any]
 
 
-ParsedRequest: TypeAlias = InferRequest | FlatRequest[Any]
+type ParsedRequest = InferRequest | FlatRequest[Any]
 
 _decode: Final = msgspec.json.Decoder(InferRequest).decode
 
@@ -201,7 +198,7 @@ class Reader:
                 packed = struct.pack(f"<{rows * self._width}{self._code}", *tensor.data)
             else:
                 return None
-        except (msgspec.MsgspecError, UnicodeDecodeError, ValueError, IndexError, struct.error, OverflowError):
+        except msgspec.MsgspecError, UnicodeDecodeError, ValueError, IndexError, struct.error, OverflowError:
             return None
         return request, PackedRows((packed,), rows, self._route.digest)
 
@@ -210,7 +207,7 @@ def data_text(body: bytes) -> bytes:
     """The JSON of the first input's values. Empty if the body is not strict JSON."""
     try:
         return bytes(_decode(body).inputs[0].data)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
         return b""
 
 
