@@ -6,9 +6,9 @@ the guide's addresses.
 
 from __future__ import annotations
 
-import ctypes
 import http.client
 import json
+import os
 import re
 import socket
 import ssl
@@ -24,7 +24,6 @@ from idunno.wire.calls import Role
 from tests.cluster.harness import TOP, Cluster, until
 from tests.connectors.servers import program
 
-CLONE_NEWNET = 0x40000000
 NAME = "ml.example.test"
 SHOP_HOST = "shop.example.test"
 NGINX, HAPROXY, WITHOUT_RETRIES = 443, 444, 445
@@ -55,16 +54,18 @@ def make_cluster():
 @contextmanager
 def own_network():
     """This thread moves, and the threads and processes that it starts follow."""
-    libc, ip = ctypes.CDLL(None, use_errno=True), program("ip")
+    ip = program("ip")
     with open("/proc/thread-self/ns/net") as before:
-        if libc.unshare(CLONE_NEWNET) != 0:
+        try:
+            os.unshare(os.CLONE_NEWNET)
+        except PermissionError:
             pytest.skip("only root can make a network namespace")
         try:
             subprocess.run([ip, "link", "set", "lo", "up"], check=True)
             subprocess.run([ip, "address", "add", "10.0.0.1/24", "dev", "lo"], check=True)
             yield
         finally:
-            assert libc.setns(before.fileno(), CLONE_NEWNET) == 0
+            os.setns(before, os.CLONE_NEWNET)
 
 
 @contextmanager

@@ -2,7 +2,6 @@
 # Names resolve through one hosts file that the test writes, as a cluster's name server would.
 from __future__ import annotations
 
-import ctypes
 import http.client
 import json
 import os
@@ -16,7 +15,6 @@ from tests.cluster.harness import until
 from tests.deploy.programs import DEPLOY, environment, need_root, run
 
 SUBNET = "192.0.2"  # reserved for documentation
-CLONE_NEWNET = 0x40000000
 ENTER = 'mount --bind "$0/hosts" /etc/hosts && mount --bind "$0/nsswitch.conf" /etc/nsswitch.conf && exec "$@"'
 
 
@@ -130,5 +128,4 @@ def ip(space, *commands):
 def _enter(space):
     """Move this thread into the namespace."""
     with open(f"/run/netns/{space}") as file:
-        if ctypes.CDLL(None, use_errno=True).setns(file.fileno(), CLONE_NEWNET):
-            raise OSError(ctypes.get_errno(), "setns")
+        os.setns(file, os.CLONE_NEWNET)

@@ -13,7 +13,6 @@ machines share this one's files, including /sys, which therefore does not show t
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import fcntl
 import json
 import os
@@ -42,20 +41,13 @@ FAST = Link()
 LOSES_LARGE_PACKETS = Link(largest_bytes=1420)
 """As a tunnel does whose MTU the machines do not know."""
 
-_CLONE_NEWNET = 0x4000_0000  # sched.h
 _TUNSETIFF, _IFF_TUN, _IFF_NO_PI = 0x4004_54CA, 0x0001, 0x1000  # linux/if_tun.h
 _OWN_NAMESPACE = "/proc/thread-self/ns/net"
-_libc = ctypes.CDLL(None, use_errno=True)  # `os` has these calls from Python 3.12 on
 
 
 def narrow(mbit_per_s: float) -> Link:
     """A home line."""
     return Link(mbit_per_s, delay_s=0.01)
-
-
-def _check(result: int) -> None:
-    if result != 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
 @contextlib.contextmanager
@@ -64,7 +56,7 @@ def _returning_to_own_namespace() -> Iterator[None]:
         try:
             yield
         finally:
-            _check(_libc.setns(own.fileno(), _CLONE_NEWNET))
+            os.setns(own, os.CLONE_NEWNET)
 
 
 @dataclass(frozen=True)
@@ -90,7 +82,7 @@ class Machine:
         self._children: list[subprocess.Popen[str]] = []
         folder.mkdir()
         with _returning_to_own_namespace():
-            _check(_libc.unshare(_CLONE_NEWNET))
+            os.unshare(os.CLONE_NEWNET)
             self._namespace = os.open(_OWN_NAMESPACE, os.O_RDONLY)
             self.port = Port(os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK), self.outgoing, self.incoming)
             fcntl.ioctl(self.port.device, _TUNSETIFF, struct.pack("16sH22x", INTERFACE.encode(), _IFF_TUN | _IFF_NO_PI))
@@ -110,7 +102,7 @@ class Machine:
     def entered(self) -> Iterator[None]:
         """The sockets and processes that this thread creates meanwhile belong to this machine."""
         with _returning_to_own_namespace():
-            _check(_libc.setns(self._namespace, _CLONE_NEWNET))
+            os.setns(self._namespace, os.CLONE_NEWNET)
             yield
 
     def ip(self, words: str) -> None:
