@@ -1,16 +1,14 @@
 """Machines on which a user without root runs nodes.
 
 Each has its own processes, accounts and network, so it reaches no registry, and all ends with it.
-It runs this checkout on the system's Python, because that of the tests may be in root's home.
+It runs this checkout on conda-forge's Python, because that of the tests may be in root's home.
 """
 
 from __future__ import annotations
 
-import ctypes
 import json
 import os
 import subprocess
-import sys
 import sysconfig
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -22,6 +20,7 @@ from tests.cluster.harness import TOP
 from tests.deploy.hosts import Host, make_ssh_config, make_tree
 from tests.deploy.pods import Network
 from tests.deploy.programs import need_root, run
+from tests.deploy.python import PREFIX, PROGRAM, VERSION, node_python
 
 USER = "idunno-drill"
 HOME = "/srv/home"
@@ -29,12 +28,11 @@ CLUSTER = f"{HOME}/cluster"
 FILES = "/srv/files"
 PYTHON = "/srv/venv/bin/python"
 COMMAND_S = 300
-_RELEASE = f"python{sys.version_info.major}.{sys.version_info.minor}"
 _SET_UP = f"""
 useradd --system --no-log-init --home-dir {HOME} {USER}
 chown {USER} {HOME}
-/usr/bin/{_RELEASE} -m venv --without-pip /srv/venv
-printf '/srv/source\n/srv/venv/lib/site-packages\n' >/srv/venv/lib/{_RELEASE}/site-packages/tests.pth
+{PROGRAM} -m venv --without-pip /srv/venv
+printf '/srv/source\n/srv/venv/lib/site-packages\n' >/srv/venv/lib/python{VERSION}/site-packages/tests.pth
 """
 _BOOT = """
 mount -t tmpfs -o mode=755 none /srv
@@ -99,7 +97,7 @@ class Machine:
     def join_network(self) -> None:
         """Move the calling thread into it."""
         with open(f"/proc/{self.init}/ns/net") as network:
-            assert ctypes.CDLL(None).setns(network.fileno(), 0) == 0
+            os.setns(network, os.CLONE_NEWNET)
 
 
 @contextmanager
@@ -136,7 +134,12 @@ def _shared(folder: Path) -> dict[str, Path]:
     (folder / "files").mkdir()
     os.chmod(folder / "files", 0o755)
     packages = Path(sysconfig.get_path("purelib"))
-    return {"/srv/source/idunno": TOP / "idunno", "/srv/venv/lib/site-packages": packages, FILES: folder / "files"}
+    return {
+        "/srv/source/idunno": TOP / "idunno",
+        "/srv/venv/lib/site-packages": packages,
+        PREFIX: node_python(),
+        FILES: folder / "files",
+    }
 
 
 def _child(pid: int) -> int:
