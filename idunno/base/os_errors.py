@@ -1,13 +1,18 @@
-# Says what a system error is about, where the system itself does not.
+# Says what a system error is about, where the system itself does not, and keeps one from being
+# taken for a missing file.
 from __future__ import annotations
 
 import contextlib
 import errno
 import os
+import stat
 from collections.abc import Iterator
+from typing import Final
 
 from idunno.base.errors import WHEN_MANY_OPEN, IdunnoError
 from idunno.base.open_files import shortage
+
+_MISSING: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 
 
 @contextlib.contextmanager
@@ -34,3 +39,36 @@ def reason(error: OSError) -> str:
         return text
     # asyncio raises these without a text.
     return "the connection was closed at once" if isinstance(error, ConnectionError) else type(error).__name__
+
+
+def exists(path: os.PathLike[str]) -> bool:
+    """Raises OSError if the system cannot tell. `Path.exists` and its siblings answer False then,
+    so stored data that a permission or a failing disk hides would count as missing."""
+    return bool(_mode(path))
+
+
+def is_dir(path: os.PathLike[str]) -> bool:
+    """Raises OSError, as `exists` does."""
+    return stat.S_ISDIR(_mode(path))
+
+
+def is_file(path: os.PathLike[str]) -> bool:
+    """Raises OSError, as `exists` does."""
+    return stat.S_ISREG(_mode(path))
+
+
+def is_symlink(path: os.PathLike[str]) -> bool:
+    """Raises OSError, as `exists` does."""
+    return stat.S_ISLNK(_mode(path, follow_symlinks=False))
+
+
+def _mode(path: os.PathLike[str], *, follow_symlinks: bool = True) -> int:
+    """0 for a missing file."""
+    try:
+        return os.stat(path, follow_symlinks=follow_symlinks).st_mode
+    except ValueError:  # no file has a null character in its name
+        return 0
+    except OSError as error:
+        if error.errno in _MISSING:
+            return 0
+        raise

@@ -37,7 +37,9 @@ def run(
         from idunno.node.process import run_node
         from idunno.node.services.announcements import silent, to_terminal
         from idunno.node.system.capabilities import confine_capabilities
+        from idunno.node.system.python import check_python
 
+    check_python()
     confine_capabilities()
     if seed is not None:
         parse_address(seed)

@@ -26,6 +26,7 @@ import msgspec
 
 from idunno.base.errors import Corrupt, InvalidArgument, Unauthenticated, Unavailable
 from idunno.base.ids import ADDRESS, LOGIN_VARIABLE, check_no_login, parse_address
+from idunno.base.os_errors import exists, is_dir, is_file
 from idunno.coordinator.api import MemberAddress
 
 if TYPE_CHECKING:
@@ -82,7 +83,7 @@ class Place:
             if self.login
             else [one.path.parent for one in self.endpoints if isinstance(one, SocketEndpoint)]
         )
-        return next((path.absolute() for folder in folders if (path := folder / "ca.pem").is_file()), None)
+        return next((path.absolute() for folder in folders if is_file(path := folder / "ca.pem")), None)
 
 
 class Login(msgspec.Struct, frozen=True):
@@ -156,7 +157,7 @@ def locate(where: str | Path | None, environ: Mapping[str, str]) -> Place:
     if not text:
         return _default(home(environ))
     path = expanded(text)
-    if path.is_dir():
+    if is_dir(path):
         try:
             return _directory(path)
         except PermissionError:
@@ -268,7 +269,7 @@ def _running_elsewhere(at_home: Path) -> str:
     """For an error: how to reach the cluster that was remembered; "" if it does not run."""
     link = at_home / ELSEWHERE
     try:
-        if not link.is_dir() or not _directory(link).endpoints:
+        if not is_dir(link) or not _directory(link).endpoints:
             return ""
     except Unavailable, PermissionError:
         return ""
@@ -277,18 +278,18 @@ def _running_elsewhere(at_home: Path) -> str:
 
 def _is_cluster(path: Path) -> bool:
     """Whether `path` is the directory of an `idunno up` or of a node. It need not run."""
-    return (path / "node.toml").exists() or bool(_nodes_in(path))
+    return exists(path / "node.toml") or bool(_nodes_in(path))
 
 
 def _nodes_in(path: Path) -> list[Path]:
     """The directories of the nodes in a directory of `idunno up`."""
-    return [node for node in path.glob("n*") if node.name[1:].isdigit() and node.is_dir()]
+    return [node for node in path.glob("n*") if node.name[1:].isdigit() and is_dir(node)]
 
 
 def _directory(path: Path) -> Place:
-    if (path / "node.toml").exists() or (path / "node.sock").exists():
+    if exists(path / "node.toml") or exists(path / "node.sock"):
         by_hand = f"`idunno node run --dir {shlex.quote(str(path))}`"
-        if not (path / "node.sock").exists():
+        if not exists(path / "node.sock"):
             raise Unavailable(f"the node of {path} is not running: start it with {_start_units([path]) or by_hand}")
         step = f"if it hangs, end the process in {path / 'node.pid'}; unless it is a service, start it with {by_hand}"
         return Place(str(path), (SocketEndpoint(path / "node.sock", path.name),), step)
@@ -296,7 +297,7 @@ def _directory(path: Path) -> Place:
     if not nodes:
         raise Unavailable(f"no cluster at {path}: run `idunno up`, or choose another cluster: DIRECTORY or HOST:PORT")
     nodes.sort(key=lambda node: int(node.name[1:]))
-    endpoints = tuple(SocketEndpoint(node / "node.sock", node.name) for node in nodes if (node / "node.sock").exists())
+    endpoints = tuple(SocketEndpoint(node / "node.sock", node.name) for node in nodes if exists(node / "node.sock"))
     by_hand = f"`idunno up --dir {shlex.quote(str(path))}`"
     if not endpoints:
         step = f"run {_start_units(nodes) or by_hand}"
@@ -315,10 +316,10 @@ def _start_units(nodes: list[Path]) -> str:
 def _address(text: str, at_home: Path) -> Place:
     host, port = parse_address(text)
     login = login_directory(at_home, host, port) / LOGIN_FILE
-    if login.exists():
+    if exists(login):
         return _logged_in(text, at_home, _read(login, Login))
     local = at_home / "local"
-    if host in _LOOPBACK and (local / "cluster.json").exists():
+    if host in _LOOPBACK and exists(local / "cluster.json"):
         served = [parse_address(address)[1] for address in _read(local / "cluster.json", _LocalCluster).addresses]
         if port in served:
             return _directory(local)

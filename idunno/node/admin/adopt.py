@@ -39,6 +39,7 @@ from idunno.node.directory.identity import (
 )
 from idunno.node.members.self_fencing import has_left
 from idunno.node.run import run_async
+from idunno.node.system.python import check_python
 
 NAMES = (IDENTITY_FILE, "log", "ca.pem", "node.pem", "node.key", "cluster.key", PEERS_FILE, CONFIG_FILE)
 READ_BYTES = 1024 * 1024
@@ -53,6 +54,7 @@ def adopt(
     Returns {cluster, node, name, directory, blocks, quarantined, aside}.
     Raises Conflict, InvalidArgument, and what joining raises.
     """
+    check_python()
     with locked([directory]):
         begun = identity_switch.decided(directory)
         if begun is not None:

@@ -20,6 +20,7 @@ import msgspec
 from idunno.base.descriptors import sync_directory
 from idunno.base.errors import Conflict, Corrupt, Incompatible
 from idunno.base.ids import NodeId
+from idunno.base.os_errors import exists
 from idunno.node.directory.identity import DECIDED, IDENTITY_FILE
 from idunno.node.system.disk import replace_file
 
@@ -88,7 +89,7 @@ def prepare(directory: Path, plan: Plan, fill: Callable[[Path], None], step: Ste
     place = directory / PREPARED
     step("clear what is half prepared")
     (place / PLAN_FILE).unlink(missing_ok=True)  # first, so that a half-removed folder does not count as prepared
-    if place.exists():
+    if exists(place):
         sync_directory(str(place))
         shutil.rmtree(place)
     step("make the folder")
@@ -96,7 +97,7 @@ def prepare(directory: Path, plan: Plan, fill: Callable[[Path], None], step: Ste
     fill(place)
     step("write the plan")
     for name in plan.names:
-        assert (place / name).exists(), f"{name} is planned and not prepared"
+        assert exists(place / name), f"{name} is planned and not prepared"
     replace_file(str(place / PLAN_FILE), msgspec.json.format(msgspec.json.encode(plan)))
     sync_directory(str(directory))
 
@@ -150,13 +151,13 @@ def finish(directory: Path, step: Step = quiet) -> None:
 
 def _put_aside(directory: Path, place: Path, aside: Path, plan: Plan, step: Step) -> None:
     identity = directory / IDENTITY_FILE
-    if identity.exists() and (place / IDENTITY_FILE).exists() and not (aside / IDENTITY_FILE).exists():
+    if exists(identity) and exists(place / IDENTITY_FILE) and not exists(aside / IDENTITY_FILE):
         step("copy the identity aside")
         replace_file(str(aside / IDENTITY_FILE), identity.read_bytes())
     for name in REPLACED:
         if name in KEPT and name not in plan.names:
             continue
-        waits = (place / name).exists() or name not in plan.names  # otherwise the new file is in place already
+        waits = exists(place / name) or name not in plan.names  # otherwise the new file is in place already
         if waits and os.path.lexists(directory / name):
             if os.path.lexists(aside / name):
                 raise Conflict(f"{aside / name} exists already: move it away, then run this again")
@@ -168,7 +169,7 @@ def _put_aside(directory: Path, place: Path, aside: Path, plan: Plan, step: Step
 
 def _put_in_place(directory: Path, place: Path, plan: Plan, step: Step) -> None:
     for name in sorted(plan.names, key=lambda name: name == IDENTITY_FILE):
-        if (place / name).exists():
+        if exists(place / name):
             step(f"put the new {name} in place")
             os.rename(place / name, directory / name)
             sync_directory(str(directory))

@@ -25,6 +25,7 @@ import msgspec
 
 from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, Unauthenticated
 from idunno.base.ids import NodeId, check_label
+from idunno.base.os_errors import exists
 from idunno.base.tasks import abandon
 from idunno.base.version import VERSION
 from idunno.consensus.storage.log import Log
@@ -52,6 +53,7 @@ from idunno.node.members.self_fencing import has_left
 from idunno.node.run import run_async
 from idunno.node.services.address_check import NONCE_BYTES, check_reachable, judge_link
 from idunno.node.system.disk import RealDisk, ThreadOffload, replace_file
+from idunno.node.system.python import check_python
 from idunno.wire.calls import Role
 from idunno.wire.certificates import client_context, fingerprint, make_ca, make_key_and_csr, sign
 from idunno.wire.tokens import make_token, parse_token
@@ -71,6 +73,7 @@ def make_cluster(directories: list[Path], configs: list[NodeConfig]) -> dict[str
     The first `voters_of(n)` nodes vote from the beginning. Entry 1, the genesis, has the same bytes
     in the log of each of them.
     """
+    check_python()
     for directory in directories:
         check_empty(directory)
     ca_pem, ca_key_pem = make_ca()
@@ -156,6 +159,7 @@ def join(
     """Make `directory` a member of the cluster at `address`. Returns {cluster, node, name,
     address, directory}."""
     config = NodeConfig(name=name or default_name(listen), listen=listen, advertise=advertise, **settings)
+    check_python()  # before the cluster gets a member that cannot start
     check_empty(directory)
     newcomer, ca_pem, response = run_async(enroll(address, token, directory, config))
     config = replace(config, name=response.name)  # the name that it got at the first attempt to join
@@ -173,7 +177,7 @@ def existing(directory: Path, token: str | None) -> dict[str, str] | None:
 
     Raises Conflict if it is not a member of the cluster that `token` is for.
     """
-    if not (directory / IDENTITY_FILE).exists():
+    if not exists(directory / IDENTITY_FILE):
         return None
     found, name = load_identity(directory), load_config(directory).name
     if has_left(directory):
@@ -219,7 +223,7 @@ def _begun(directory: Path, ca_fingerprint: bytes) -> Iterator[Newcomer]:
     If the request is refused, the cluster does not know the node, and the files that were made here
     are deleted again.
     """
-    had_directory, had_newcomer = directory.exists(), (directory / JOINING_FILE).exists()
+    had_directory, had_newcomer = exists(directory), exists(directory / JOINING_FILE)
     try:
         yield _newcomer(directory, ca_fingerprint)
     except IdunnoError as error:

@@ -19,6 +19,7 @@ import msgspec
 
 from idunno.base.errors import Conflict, InvalidArgument
 from idunno.base.ids import BlockId, NodeId
+from idunno.base.os_errors import is_dir
 from idunno.base.times import iso_time
 from idunno.consensus.core.quorum import majority
 from idunno.coordinator.api import HELLO, Hello, HelloResponse, Succession
@@ -110,7 +111,7 @@ def locked(directories: Sequence[Path]) -> Iterator[None]:
         raise InvalidArgument("a directory is given twice: specify each one once")
     with ExitStack() as stack:
         for directory in directories:
-            if not directory.is_dir():
+            if not is_dir(directory):
                 raise InvalidArgument(f"{directory} is not a directory: specify those of the surviving nodes")
             lock = DirectoryLock(directory)
             lock.take()

@@ -19,6 +19,7 @@ from typing import Final
 
 from idunno.base.errors import Conflict
 from idunno.base.ids import without_login
+from idunno.base.os_errors import exists
 from idunno.node.admin.background import spawn
 from idunno.node.admin.up_directory import RESTARTER_FILE, existing_nodes
 from idunno.node.directory.holder import ELSEWHERE, EXIT_AND_RESTART, find_holder, has_died, signal_holder
@@ -95,7 +96,7 @@ def watch(directory: Path) -> None:
     signal.signal(signal.SIGTERM, lambda number, _: ending.append(number))
     backoffs: dict[Path, Backoff] = {}
     started: dict[Path, subprocess.Popen[bytes]] = {}
-    while not ending and (directory / RESTARTER_FILE).exists():
+    while not ending and exists(directory / RESTARTER_FILE):
         for node, process in list(started.items()):
             if process.poll() is not None and started.pop(node).returncode == EXIT_AND_RESTART:
                 backoffs[node] = Backoff()

@@ -22,6 +22,7 @@ import msgspec
 from idunno.base.compat import release_of
 from idunno.base.errors import Conflict, Corrupt, DecodeError, IdunnoError, InvalidArgument
 from idunno.base.ids import BlockId, check_file_name, check_label
+from idunno.base.os_errors import exists, is_dir
 from idunno.base.times import iso_time
 from idunno.coordinator import backup_file as b
 from idunno.coordinator.backup_contents import NAMED_MAX, contents_of, users_of
@@ -172,12 +173,12 @@ def _check_given(directories: Sequence[Path]) -> None:
     """Raises InvalidArgument if one of these is not a node's directory, and suggests what to
     use."""
     for directory in directories:
-        if not directory.is_dir():
+        if not is_dir(directory):
             raise InvalidArgument(
                 f"{directory} is not a directory: specify the directories of a stopped cluster, or "
                 "make a new node there with --listen HOST:PORT"
             )
-        if (directory / UP_FILE).exists():
+        if exists(directory / UP_FILE):
             nodes = " ".join(
                 f"--dir {directory / name}" for name in sorted(path.name for path in directory.glob("n[0-9]*"))
             )
@@ -214,7 +215,7 @@ def _check_fresh(directory: Path) -> None:
 
     It may hold old blocks, and what an interrupted restore left.
     """
-    if (directory / IDENTITY_FILE).exists():
+    if exists(directory / IDENTITY_FILE):
         raise Conflict(
             f"{directory} is a node's directory already: restore into it without --listen, or choose another"
         )

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from idunno.base.errors import WHEN_MOVED, IdunnoError
 from idunno.base.installing.units import start_command
+from idunno.base.os_errors import exists
 from idunno.coordinator.api import MemberAddress
 from idunno.features.doctor.api import Finding
 from idunno.features.doctor.core.findings import Facts, of_machines
@@ -60,7 +61,7 @@ def _process(node: Path, config: NodeConfig, *, runs: bool) -> Iterator[Finding]
         step = f"see {node}/logs/node.jsonl; if it hangs, end the process in {node}/node.pid and start it again"
         yield Finding("nodes", "warning", "it is running, but does not respond", step, config.name)
         return
-    is_local = (node.parent / UP_FILE).exists()
+    is_local = exists(node.parent / UP_FILE)
     start = f"idunno {'up' if is_local else 'node run'} --dir {shlex.quote(str(node.parent if is_local else node))}"
     text = f"it has died: {last_output(node)}" if has_died(node) else "it is not running"
     yield Finding("nodes", "problem", text, f"run `{start_command(node) or start}`", config.name)

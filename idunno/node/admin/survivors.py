@@ -16,6 +16,7 @@ from typing import Final
 
 from idunno.base.errors import Corrupt, DecodeError, DiskFailed, Incompatible, NotFound
 from idunno.base.ids import BlockId, Index
+from idunno.base.os_errors import exists
 from idunno.consensus.core.terms import Terms
 from idunno.consensus.log_readmission import PATH as READMISSION_PATH
 from idunno.consensus.storage import snapshot_file as files
@@ -69,10 +70,10 @@ async def read_survivor(directory: Path) -> Survivor:
     identity, config = load_identity(directory), load_config(directory)
     found = Survivor(directory, identity, config.name, config.address, _boot(directory))
     found.blocks = dict(blocks_of(directory))
-    if (directory / QUARANTINE_PATH).exists():
+    if exists(directory / QUARANTINE_PATH):
         found.problem, found.use_log = "its state machine diverged: its log and snapshot are not used", False
         return found
-    if (directory / READMISSION_PATH).exists():
+    if exists(directory / READMISSION_PATH):
         found.is_old = True
         found.problem = "the other nodes found its log outdated: it may lack entries that it acknowledged"
     async with _read_only(directory) as disk:

@@ -18,12 +18,14 @@ import msgspec
 from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
 from idunno.base.ids import check_label
 from idunno.base.installing.units import head, is_for, sudo_prefix, units_of, user_name, usual_folder
+from idunno.base.os_errors import exists
 from idunno.node.admin.up_directory import existing_nodes
 from idunno.node.directory.config import load_config
 from idunno.node.directory.holder import EXIT_AS_CLONE, find_holder
 from idunno.node.directory.identity import load_identity
 from idunno.node.members.self_fencing import LEFT_PATH
 from idunno.node.system.disk import replace_file
+from idunno.node.system.python import check_python
 
 LATE_S: Final = 5
 """systemd kills a node that takes this much longer to stop than its settings allow."""
@@ -84,8 +86,10 @@ def install(
 ) -> list[Unit]:
     """Write and enable a unit for the node of `directory`, or for each of a directory of `up`.
 
-    Raises InvalidArgument, Conflict, PermissionDenied, OSError.
+    Raises InvalidArgument, Conflict, Incompatible, PermissionDenied, OSError.
     """
+    if python is None:
+        check_python()
     program = str(find_python(python))
     chosen = name and f"{check_label('unit', name.removesuffix('.service'))}.service"
     units = _units(directory, folder, chosen, system=system)
@@ -104,7 +108,7 @@ def install(
 
 def uninstall(directory: Path, folder: Path, *, system: bool) -> list[Unit]:
     """Remove what `install` wrote. Returns the units that were there."""
-    found = [unit for unit in _units(directory, folder, system=system).values() if Path(unit.file).exists()]
+    found = [unit for unit in _units(directory, folder, system=system).values() if exists(Path(unit.file))]
     for unit in found:
         (folder / f"{_target(system=system)}.wants" / unit.unit).unlink(missing_ok=True)
         Path(unit.file).unlink()
@@ -143,7 +147,7 @@ def _units(directory: Path, folder: Path, chosen: str | None = None, *, system: 
         # Two clusters of `up` have nodes of the same names, so the id is part of the unit's name.
         usual = f"idunno-{name}-{load_identity(node).node[:6]}.service"
         file = folder / (chosen or (own[0] if own and usual not in own else usual))
-        if file.exists() and not is_for(node, file):
+        if exists(file) and not is_for(node, file):
             raise Conflict(f"{file} was not written by `idunno service install` for {node}: move it away first")
         units[node] = Unit(name, file.name, str(file), running=find_holder(node) is not None)
     return units

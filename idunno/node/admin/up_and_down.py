@@ -24,6 +24,7 @@ import msgspec
 
 from idunno.base.descriptors import sync_directory
 from idunno.base.errors import Conflict, DiskFailed, IdunnoError, InvalidArgument
+from idunno.base.os_errors import exists, is_dir
 from idunno.coordinator.api import Member
 from idunno.models.hosted.needs import NO_LABELS, checked_labels
 from idunno.node.admin.background import NodeForks, NodeProcess
@@ -59,6 +60,7 @@ from idunno.node.members.self_fencing import has_left
 from idunno.node.run import run_async
 from idunno.node.system.cores import usable_cores
 from idunno.node.system.disk import replace_file
+from idunno.node.system.python import check_python
 from idunno.sandbox.volumes.layout import VOLUMES
 from idunno.wire.calls import Empty
 
@@ -108,8 +110,9 @@ def up(
     die are started again, until `down`. `serve`: addresses of other protocols to add
     (local_ports.py); `served` has all of them, by node. `moved`: by node, its own HTTP address and
     the one that it took because that was in use. `labels`: as NODE:LABEL. `timeout_s`: for the
-    nodes to start and agree. Raises InvalidArgument, Conflict, DeadlineExceeded.
+    nodes to start and agree. Raises InvalidArgument, Conflict, DeadlineExceeded, Incompatible.
     """
+    check_python()
     directory = directory.absolute()
     check_no_node(directory, f"`idunno node run --dir {directory}` starts it")
     for node in existing_nodes(directory):
@@ -140,7 +143,7 @@ def _up(
     found = existing_nodes(directory)
     if begun := half_made(directory):
         for node in found:
-            if node.name in begun and not any((other / BOOT_FILE).exists() for other in found):
+            if node.name in begun and not any(exists(other / BOOT_FILE) for other in found):
                 empty_directory(node)
         found = existing_nodes(directory)
     if not found:
@@ -302,7 +305,7 @@ def create_nodes(directory: Path, configs: list[NodeConfig]) -> list[Path]:
     for node in directories:
         if node.name in begun:  # an `up` was interrupted before it wrote the identities
             empty_directory(node)
-        elif node.exists() and (not node.is_dir() or entries(node)):
+        elif exists(node) and (not is_dir(node) or entries(node)):
             raise Conflict(
                 f"{node} exists already, but is not a node of a cluster: move it away, or choose another --dir"
             )

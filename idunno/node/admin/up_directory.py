@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import Conflict, InvalidArgument
+from idunno.base.os_errors import exists, is_dir, is_symlink
 from idunno.node.directory.identity import IDENTITY_FILE, MADE, UP_FILE, running_pid
 
 UNFINISHED_FILE: Final = "up.unfinished"
@@ -29,9 +30,9 @@ def exclusive(directory: Path) -> Iterator[None]:
 
     Raises Conflict, InvalidArgument if `directory` is not a directory, OSError.
     """
-    if directory.exists() and not directory.is_dir():
+    if exists(directory) and not is_dir(directory):
         raise InvalidArgument(f"{directory} is a file: choose another --dir")
-    new = not directory.exists()
+    new = not exists(directory)
     directory.mkdir(parents=True, exist_ok=True)
     held = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
@@ -51,7 +52,7 @@ def exclusive(directory: Path) -> Iterator[None]:
 
 def existing_nodes(directory: Path) -> list[Path]:
     """The node directories n1, n2, ... of an `up`, in the order of their numbers."""
-    found = [path for path in directory.glob("n*") if path.name[1:].isdigit() and (path / IDENTITY_FILE).exists()]
+    found = [path for path in directory.glob("n*") if path.name[1:].isdigit() and exists(path / IDENTITY_FILE)]
     return sorted(found, key=lambda path: int(path.name[1:]))
 
 
@@ -69,7 +70,7 @@ def half_made(directory: Path) -> frozenset[str]:
 
 def _is_ours(node: Path) -> bool:
     """Whether the directory holds only files that `make_cluster` makes, perhaps not all of them."""
-    return node.is_dir() and all(path.name.removesuffix(".new") in MADE for path in entries(node))
+    return is_dir(node) and all(path.name.removesuffix(".new") in MADE for path in entries(node))
 
 
 def entries(directory: Path) -> list[Path]:
@@ -86,7 +87,7 @@ def empty_directory(directory: Path) -> None:
 
     remove_all(directory)
     for path in sorted(entries(directory), key=lambda path: path.name == IDENTITY_FILE):
-        if path.is_dir() and not path.is_symlink():
+        if is_dir(path) and not is_symlink(path):
             shutil.rmtree(path)
         else:
             path.unlink()
@@ -96,17 +97,17 @@ def check_cluster(directory: Path) -> None:
     """Raises InvalidArgument if `directory` does not hold a cluster of `up`."""
     pid = running_pid(directory)
     check_no_node(directory, f"`kill {pid}` stops it" if pid is not None else "Ctrl-C stops it where it runs")
-    if not directory.is_dir() or not (
-        existing_nodes(directory) or (directory / UNFINISHED_FILE).exists() or (directory / UP_FILE).exists()
+    if not is_dir(directory) or not (
+        existing_nodes(directory) or exists(directory / UNFINISHED_FILE) or exists(directory / UP_FILE)
     ):
         raise InvalidArgument(f"{directory} does not contain a cluster of `idunno up`")
 
 
 def check_no_node(directory: Path, step: str) -> None:
     """Raises InvalidArgument for the directory of one node: `up` and `down` act on clusters."""
-    if not (directory / IDENTITY_FILE).exists():
+    if not exists(directory / IDENTITY_FILE):
         return
-    if (directory.parent / UP_FILE).exists():
+    if exists(directory.parent / UP_FILE):
         raise InvalidArgument(
             f"{directory} is one node of a cluster: specify the whole cluster with --dir {directory.parent}"
         )

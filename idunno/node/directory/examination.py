@@ -25,7 +25,7 @@ from cryptography.hazmat.primitives import serialization
 
 from idunno.base.installing.python import python_command
 from idunno.base.open_files import shortage
-from idunno.base.os_errors import reason
+from idunno.base.os_errors import exists, reason
 from idunno.base.version import VERSION
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
 from idunno.features.doctor.core.findings import Facts, SandboxTrial, TreeKernel
@@ -161,7 +161,7 @@ def _key_faults(directory: Path) -> Iterator[tuple[str, str]]:
         except ValueError, TypeError, InvalidSignature:
             yield f"{directory / 'node.pem'} was not signed by the CA of ca.pem", restore
     keys = [directory / name for name in ("node.key", "cluster.key", "ca.key", "secrets.key")]
-    if open_keys := [str(key) for key in keys if key.exists() and key.stat().st_mode & 0o077]:
+    if open_keys := [str(key) for key in keys if exists(key) and key.stat().st_mode & 0o077]:
         yield "its keys are not private to their owner", f"run `chmod 600 {shlex.join(open_keys)}`"
 
 

@@ -21,7 +21,7 @@ import msgspec
 
 from idunno.base.errors import Conflict, Corrupt, Incompatible, PermissionDenied
 from idunno.base.ids import NodeId
-from idunno.base.os_errors import naming
+from idunno.base.os_errors import exists, naming
 from idunno.consensus.storage.disk_reserve import LEAST_BYTES, RESERVE_PATH
 from idunno.coordinator.api import MemberAddress
 from idunno.node.directory.config import CONFIG_FILE, NodeConfig, no_node, save_config
@@ -76,13 +76,13 @@ def check_empty(directory: Path) -> None:
     """Raises Conflict when the directory belongs to a node already, and PermissionDenied."""
     check_owner(directory)
     check_settled(directory)
-    if (directory / IDENTITY_FILE).exists():
+    if exists(directory / IDENTITY_FILE):
         found = load_identity(directory)
         raise Conflict(
             f"{directory} already belongs to node {found.node} of cluster {found.cluster[:8]}; "
             "start it with `idunno node run`, or choose another directory"
         )
-    if (directory / UP_FILE).exists():
+    if exists(directory / UP_FILE):
         raise Conflict(
             f"{directory} contains a cluster of `idunno up`, which commands could no longer find: "
             "choose another directory"
@@ -93,7 +93,7 @@ def check_owner(directory: Path) -> None:
     """Call this before writing into a node's directory. Raises PermissionDenied."""
     # Root may make its own node in another user's folder, such as a container's volume.
     identity = directory / IDENTITY_FILE
-    owner = identity.stat().st_uid if identity.exists() else 0
+    owner = identity.stat().st_uid if exists(identity) else 0
     if owner and os.geteuid() == 0:
         raise PermissionDenied(
             f"{directory} belongs to user id {owner}, who could not read the files that root writes there: "
@@ -110,13 +110,13 @@ def _without_images(directory: Path) -> str:
 
 def check_settled(directory: Path) -> None:
     """Raises PermissionDenied if another user ran the node; Conflict during a recovery."""
-    if (boot := directory / BOOT_FILE).exists() and not os.access(boot, os.R_OK):
+    if exists(boot := directory / BOOT_FILE) and not os.access(boot, os.R_OK):
         raise PermissionDenied(
             f"user id {boot.stat().st_uid} has run the node of {directory}, and you cannot read its files: "
             f"run this as that user, or `sudo chown -R {os.geteuid()} {shlex.quote(str(directory))}`"
             + _without_images(directory)
         )
-    if (directory / DECIDED).exists():
+    if exists(directory / DECIDED):
         raise Conflict(
             f"a change of the identity of {directory} was interrupted; `idunno recover --dir {directory}` finishes it"
         )
@@ -180,7 +180,7 @@ def load_secrets(directory: Path) -> Secrets:
         cluster_key = b""
     if len(cluster_key) != 32:
         raise Corrupt(f"{directory / 'cluster.key'} is damaged: restore it, or join again with an empty directory")
-    ca_key = read("ca.key") if (directory / "ca.key").exists() else None
+    ca_key = read("ca.key") if exists(directory / "ca.key") else None
     return Secrets(read("ca.pem"), read("node.pem"), read("node.key"), cluster_key, ca_key)
 
 

@@ -21,6 +21,7 @@ from typing import Final
 from idunno.base.disk import Disk
 from idunno.base.errors import Conflict, Corrupt, IdunnoError, NotFound
 from idunno.base.ids import NodeId
+from idunno.base.os_errors import exists
 from idunno.base.tasks import Tasks
 from idunno.node.directory.identity import BOOT_FILE
 from idunno.sandbox.volumes.layout import FILES, RELEASED, VOLUMES
@@ -43,7 +44,7 @@ def replacement_steps(name: str) -> str:
 
 def has_left(directory: Path) -> bool:
     """Whether the node of this directory knows that it is no longer a member."""
-    return (directory / LEFT_PATH).exists()
+    return exists(directory / LEFT_PATH)
 
 
 def left_message(name: str, cluster: str, directory: str | Path) -> str:
@@ -59,7 +60,7 @@ def left_message(name: str, cluster: str, directory: str | Path) -> str:
 
 def _has_unmoved(volumes: Path) -> bool:
     marks = (files.with_name(RELEASED) for files in volumes.glob(f"*/{FILES}"))
-    return not all(mark.exists() for mark in marks)
+    return not all(exists(mark) for mark in marks)
 
 
 class SelfFencing:

@@ -121,7 +121,7 @@ async def echoing(host: str, port: int, nonce: bytes) -> AsyncIterator[None]:
     finally:
         server.close()
         for connection in list(connections):
-            connection.abort()  # from Python 3.12 on, `wait_closed` waits for them too
+            connection.abort()  # `wait_closed` waits for them too
         await server.wait_closed()
 
 

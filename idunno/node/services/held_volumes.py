@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from idunno.base.errors import ModelFailed
 from idunno.base.ids import Index
+from idunno.base.os_errors import exists
 from idunno.coordinator.state_machine.schema.effects import Effect, ModelChanged
 from idunno.features.volumes.api import HOLDER_COPY, HOLDER_LAYOUT, HOLDER_USAGE, PATH_BASE, Layout, PathBase, Usage
 from idunno.node.system.context import NodeContext
@@ -46,7 +47,7 @@ class HeldVolumes(VolumeAccess):
 
     def open(self) -> None:
         self._is_running = True
-        self._begin_if_needed(has_folders=self._folder.exists())
+        self._begin_if_needed(has_folders=exists(self._folder))
 
     async def close(self) -> None:
         self._is_running = False

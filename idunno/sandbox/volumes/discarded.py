@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path, PurePath
 from typing import Final, NamedTuple
 
+from idunno.base.os_errors import exists, is_dir, is_symlink
 from idunno.sandbox.volumes import trees
 from idunno.sandbox.volumes.changes import Change, change_of, most_telling
 from idunno.sandbox.volumes.layout import FILES, LAYERS, OWN, WHOLE
@@ -26,13 +27,13 @@ def tidy(folder: Path, foreign: Sequence[str]) -> list[Path]:
     """Give the process's files their name in a set. Returns what the caller must remove: the other
     folders, and the `foreign` files, which the node has put among them."""
     files = folder / FILES
-    if not files.exists():
+    if not exists(files):
         written = [*folder.glob(OWN), *(layer for layer in folder.glob(f"{LAYERS}/*/diff") if any(layer.iterdir()))]
         if written:  # the layers through which the image was read are empty
             written[0].rename(files)
         else:
             files.mkdir()
-    others = [path for path in folder.iterdir() if path != files and path.is_dir()]
+    others = [path for path in folder.iterdir() if path != files and is_dir(path)]
     return [*others, *(files / name for name in foreign if os.path.lexists(files / name))]
 
 
@@ -93,7 +94,7 @@ class Overlay(NamedTuple):
             return Overlay(None if is_deleted else lower)
         if stat.S_ISCHR(upper.lstat().st_mode):  # a layer's mark of a deleted file
             return Overlay()
-        if upper.is_symlink() and upper.readlink().is_relative_to("/" if self.is_whole else WHOLE):
+        if is_symlink(upper) and upper.readlink().is_relative_to("/" if self.is_whole else WHOLE):
             return Overlay(lower)  # a large file of its version, or a path of its volume
         return Overlay(lower, upper, self.is_whole)
 
@@ -115,7 +116,7 @@ class Takeover(NamedTuple):
 
 
 def is_real_folder(path: Path) -> bool:
-    return not path.is_symlink() and path.is_dir()
+    return not is_symlink(path) and is_dir(path)
 
 
 def _is_opaque(folder: Path) -> bool:

@@ -12,6 +12,7 @@ import shutil
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from idunno.base.os_errors import exists
 from idunno.formats.volume_copies import PIECE_BYTES_MAX, PLACES_FILE
 from idunno.sandbox.volumes import owners, packing, places, trees
 from idunno.sandbox.volumes.layout import FILES
@@ -50,9 +51,9 @@ def exchange(folder: Path, request: str) -> None:
 
 def finish_exchange(folder: Path, request: str) -> bool:
     """Returns False if none has begun."""
-    if not _replaced(folder, request).exists():
+    if not exists(_replaced(folder, request)):
         return False
-    if (folder / INCOMING).exists():
+    if exists(folder / INCOMING):
         (folder / INCOMING).rename(folder / FILES)
     trees.sync(folder)
     return True

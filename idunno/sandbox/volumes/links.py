@@ -13,6 +13,7 @@ from functools import partial, wraps
 from pathlib import Path
 from typing import Any
 
+from idunno.base.os_errors import exists, is_dir, is_symlink
 from idunno.ipc import refusals
 from idunno.models.findings import Gain
 from idunno.models.hosted.link_advice import Advice
@@ -47,7 +48,7 @@ def link_paths(
 def _leads_out(link: Path, paths: Iterable[Path]) -> bool:
     """Large files are such links. Those within a hub's cache stay links, or it would double."""
     target = Path(os.path.normpath(link.parent / link.readlink()))
-    return link.exists() and not any(link.is_relative_to(one) and target.is_relative_to(one) for one in paths)
+    return exists(link) and not any(link.is_relative_to(one) and target.is_relative_to(one) for one in paths)
 
 
 def _locate(path: str, places: Places, working: Path, home: Path) -> Path:
@@ -134,7 +135,7 @@ class LinkGuard:
         @wraps(rmtree)
         def call(path: Any, *arguments: Any, **options: Any) -> None:
             target = self._target(path, options)
-            was_folder = target is not None and target.is_dir()
+            was_folder = target is not None and is_dir(target)
             rmtree(target or path, *arguments, **options)
             if target is not None and was_folder:
                 target.mkdir(exist_ok=True)
@@ -159,10 +160,10 @@ class LinkGuard:
         if any(name.endswith("dir_fd") and value is not None for name, value in options.items()):
             return None
         given = Path(os.fsdecode(path))
-        if given.name not in self._names or not given.is_symlink():
+        if given.name not in self._names or not is_symlink(given):
             return None
         return self._links.get(given.parent.resolve() / given.name)
 
 
 def _is_empty_folder(path: Path) -> bool:
-    return path.is_dir() and not any(path.iterdir())
+    return is_dir(path) and not any(path.iterdir())

@@ -18,6 +18,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from idunno.base.os_errors import exists
 from idunno.formats.volume_copies import FILE, Entry
 from idunno.sandbox.volumes import duplicates, packing, trees
 from idunno.sandbox.volumes.parts import Content
@@ -53,7 +54,7 @@ class Mirror:
         folder.mkdir(exist_ok=True)
         self._folder, self._reserve_bytes = folder, reserve_bytes
         self._index = folder / f"index-{_BOOT_ID.read_text().strip()}"  # the files are not synced
-        stored = json.loads(self._index.read_text()) if self._index.exists() else {}
+        stored = json.loads(self._index.read_text()) if exists(self._index) else {}
         self._known = {path: Mirrored(*one) for path, one in stored.items()}
         self._paths = {one.inode: path for path, one in self._known.items()}
         self._entries: list[Entry] = []

@@ -17,6 +17,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path, PurePosixPath
 from typing import Final, NamedTuple
 
+from idunno.base import os_errors
 from idunno.formats.volume_copies import PLACES_FILE
 from idunno.models.hosted.changed_files import is_data
 from idunno.models.hosted.companions import folder_advice, has_companions, is_duckdb_file
@@ -71,7 +72,12 @@ class Places:
         known = next(filter(None, map(self.find, [own, *spellings])), "")
         name = known or _default_place(spellings[0] if spellings else own)
         place = self._with_parents(name)
-        if takeover is not None and not known and not place.is_file() and self._take_over(takeover, name, place):
+        if (
+            takeover is not None
+            and not known
+            and not os_errors.is_file(place)
+            and self._take_over(takeover, name, place)
+        ):
             known = name
         is_file = _is_file(path, place, original)
         fingerprint, previous = self._fingerprint(original), self._originals.get(name)
@@ -79,7 +85,7 @@ class Places:
         if fingerprint and previous == "" and not _has_files(place):
             previous = UNFINISHED  # so that an interrupted fill goes on
             self._record(self._known, self._originals | {name: previous})
-        if previous == UNFINISHED or (not known and not place.is_file()):
+        if previous == UNFINISHED or (not known and not os_errors.is_file(place)):
             for ending in (*SQLITE_JOURNALS, "") if is_file else ("",):
                 self._fill(Overlay(Path(f"{original}{ending}")), Path(f"{place}{ending}"))
         if not is_file:
@@ -133,12 +139,12 @@ class Places:
         for part in name.split("/"):
             self._make_folder(place)
             place /= part
-            if part in ("", ".", "..") or place.is_symlink():
+            if part in ("", ".", "..") or os_errors.is_symlink(place):
                 raise OSError(f"{name[:200]!r} is reached through a link in the volume: name the link's target")
         return place
 
     def _make_folder(self, folder: Path) -> None:
-        if not folder.is_dir():
+        if not os_errors.is_dir(folder):
             folder.mkdir()
             folder.chmod(0o777)  # an entry point may start its server as another user
             self._set_owner(folder, None)
@@ -179,8 +185,8 @@ class Places:
 
     def _hides(self, original: Path, place: Path) -> bool:
         """Whether the volume has another content for one of these files, or lacks one with data."""
-        if place.is_symlink():  # the app's links are not followed
-            return not original.is_symlink()
+        if os_errors.is_symlink(place):  # the app's links are not followed
+            return not os_errors.is_symlink(original)
         if self._is_folder(original):
             return any(self._hides(original / name, place / name) for name in os.listdir(original))
         if not os.path.lexists(place):
@@ -220,7 +226,7 @@ class Places:
         return source.top.lstat() if source.upper else self._status(source.top)
 
     def _status(self, original: Path) -> os.stat_result:
-        return original.stat(follow_symlinks=original.is_symlink() and self._follows(original))
+        return original.stat(follow_symlinks=os_errors.is_symlink(original) and self._follows(original))
 
     def _is_folder(self, original: Path) -> bool:
         return os.path.lexists(original) and stat.S_ISDIR(self._status(original).st_mode)
@@ -230,7 +236,11 @@ class Places:
         if self._is_folder(original):
             parts = [(name, self._fingerprint(original / name)) for name in sorted(os.listdir(original))]
             sample = "".join(ascii(part) for part in parts if part[1]).encode()
-        elif original.is_file() and stat.S_ISREG(self._status(original).st_mode) and (size := original.stat().st_size):
+        elif (
+            os_errors.is_file(original)
+            and stat.S_ISREG(self._status(original).st_mode)
+            and (size := original.stat().st_size)
+        ):
             with original.open("rb") as file:
                 sample = b"%d %b" % (size, file.read(SAMPLE_BYTES))
         else:
@@ -269,7 +279,7 @@ def remove(path: Path) -> None:
 
 
 def _has_files(place: Path) -> bool:
-    return place.is_symlink() or place.is_file() or any(files for _, _, files in os.walk(place))
+    return os_errors.is_symlink(place) or os_errors.is_file(place) or any(files for _, _, files in os.walk(place))
 
 
 def _default_place(spelling: str) -> str:
@@ -280,8 +290,8 @@ def _default_place(spelling: str) -> str:
 
 def _is_file(path: str, place: Path, original: Path) -> bool:
     for one in (place, original):
-        if one.exists():
-            return not one.is_dir()
+        if os_errors.exists(one):
+            return not os_errors.is_dir(one)
     return not path.endswith("/") and PurePosixPath(path).suffix[1:2].isalpha()
 
 
@@ -289,7 +299,7 @@ def _read(record: Path) -> tuple[dict[str, str], dict[str, str]]:
     """The place of each spelling, and the fingerprint of each place's last original, with its
     offered downloads under `PLACE/`, and the set that it has taken over under `PLACE//`. Without a
     valid record, each path has its default place, and keeps the files there."""
-    if record.is_symlink() or not record.is_file() or record.stat().st_size > RECORD_BYTES_MAX:
+    if os_errors.is_symlink(record) or not os_errors.is_file(record) or record.stat().st_size > RECORD_BYTES_MAX:
         return {}, {}
     try:
         known, originals = json.loads(record.read_bytes())

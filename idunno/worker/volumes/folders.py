@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
 from idunno.base.errors import DiskFailed
+from idunno.base.os_errors import exists, is_dir
 from idunno.sandbox.host import folders
 from idunno.sandbox.volumes import trees
 from idunno.sandbox.volumes.layout import CLUSTER, FILES, FIXED_PATHS, LOCK, RELEASED, SUBORDINATE
@@ -54,18 +55,18 @@ class VolumeFolder:
         self._incomplete = Path(f"{self.path}{INCOMPLETE}")
 
     async def exists(self) -> bool:
-        return await on_disk(self.files.is_dir)
+        return await on_disk(lambda: is_dir(self.files))
 
     async def cluster(self) -> str:
         file = self.path / CLUSTER
-        return await on_disk(lambda: file.read_text() if file.exists() else "")
+        return await on_disk(lambda: file.read_text() if exists(file) else "")
 
     async def set_cluster(self, cluster: str) -> None:
         if await self.cluster() != cluster:
             await on_disk(lambda: trees.write_atomically(self.path / CLUSTER, cluster))
 
     async def has_mark(self, name: str) -> bool:
-        return await on_disk((self.path / name).exists)
+        return await on_disk(lambda: exists(self.path / name))
 
     async def add_mark(self, name: str) -> None:
         """A mark is an empty file, which also fits on a full disk."""
@@ -121,7 +122,7 @@ class VolumeFolder:
         await self.remove_incomplete()
 
     async def remove_incomplete(self) -> None:
-        if await on_disk(self._incomplete.exists):
+        if await on_disk(lambda: exists(self._incomplete)):
             async with helper_for(self._incomplete) as helper:
                 await helper.call("remove")
             await on_disk(lambda: folders.remove(str(self._incomplete)))
@@ -139,7 +140,7 @@ class VolumeFolder:
             (self._incomplete / SUBORDINATE).touch()
 
     def _complete(self) -> None:
-        if self.path.exists():  # a restored cluster repeats epochs
+        if exists(self.path):  # a restored cluster repeats epochs
             kept = self.path.rename(f"{self.path}.kept-{os.urandom(4).hex()}")
             log.warning("folder of a volume renamed and kept", extra={"path": str(kept)})
         trees.sync(self._incomplete)

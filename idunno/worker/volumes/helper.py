@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from idunno.base.disk import Buffer
 from idunno.base.errors import DiskFailed
+from idunno.base.os_errors import exists
 from idunno.base.tasks import kill_process, start_process
 from idunno.sandbox.child.container import helper_command
 from idunno.sandbox.containers.configuration import error_in
@@ -68,7 +69,7 @@ class Helper:
 @asynccontextmanager
 async def helper_for(folder: Path) -> AsyncIterator[Helper]:
     """It has ended when the context has. Raises DiskFailed."""
-    has_subordinate_ids = await on_disk((folder / SUBORDINATE).exists)
+    has_subordinate_ids = await on_disk(lambda: exists(folder / SUBORDINATE))
     command = helper_command("volume_helper", str(os.getpid()), str(folder), "yes" if has_subordinate_ids else "")
     try:
         process = await start_process(*command, stderr=PIPE, env=helper_variables(), limit=BUFFER_BYTES)

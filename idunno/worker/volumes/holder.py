@@ -12,6 +12,7 @@ import logging
 from typing import Final
 
 from idunno.base.errors import IdunnoError
+from idunno.base.os_errors import exists
 from idunno.base.tasks import Tasks, is_set_within
 from idunno.coordinator.state_machine.schema.volumes import VolumeRecord
 from idunno.models.hosted.volumes import LEASE_S
@@ -101,7 +102,7 @@ class Holder:
             return
         folder, record = VolumeFolder(self._node.folder, epoch), self._machine.volumes.find(epoch.model)
         await folder.remove_incomplete()
-        if not await on_disk(folder.path.exists):
+        if not await on_disk(lambda: exists(folder.path)):
             return
         is_ours = await folder.cluster() == self._machine.roster.cluster
         is_released = is_ours and await folder.has_mark(RELEASED)
