@@ -4,12 +4,13 @@
 #         state has changed in another way fails as it would without this.
 from __future__ import annotations
 
-import inspect
 import sys
 from importlib import import_module
 from importlib.abc import Loader
 from importlib.machinery import ModuleSpec
 from typing import Any, Final
+
+from idunno.runner.signatures.functions import signature_of
 
 _MADE_PRIVATE: Final = """decomposition.pca ensemble.bagging ensemble.forest ensemble.weight_boosting linear_model.base
 linear_model.coordinate_descent linear_model.logistic linear_model.passive_aggressive linear_model.ridge
@@ -41,7 +42,7 @@ def missing_state(estimator: type, state: dict[str, Any]) -> dict[str, Any]:
     # A OneHotEncoder in its legacy mode has other columns.
     if not str(state.get("_sklearn_version")).startswith(("0.", "1.0")) or state.get("_legacy_mode"):
         return {}
-    settings = inspect.signature(estimator).parameters.values()
+    settings = signature_of(estimator).parameters.values()
     found = {one.name: one.default for one in settings if one.default is not one.empty}
     found |= {new: state[old] for old, new in ATTRIBUTES.items() if old in state}
     if "n_features_" in state and ("tree_" in state or "estimators_" in state):

@@ -6,7 +6,6 @@
 #         row is wrapped in one, and gets the values of the outputs.
 from __future__ import annotations
 
-import inspect
 import json
 import os
 import tempfile
@@ -20,6 +19,7 @@ import numpy as np
 
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.signature import JSON, TensorSpec
+from idunno.runner.signatures.functions import signature_of
 from idunno.runtimes.boosters import load as boosters
 from idunno.runtimes.boosters.xgboost_files import xgboost_model
 from idunno.runtimes.common.tables import labels_of
@@ -110,7 +110,7 @@ def _request(row: Any, model: Any) -> dict[str, Any]:
     """A request with one row, for the inputs that the model's settings name. `decode_args` finds
     them by the names of the arguments."""
     datatypes = {one.name: one.datatype for one in model.settings.inputs}
-    arguments = inspect.signature(model.predict).parameters if hasattr(model.predict, "__wrapped__") else ()
+    arguments = signature_of(model.predict).parameters if hasattr(model.predict, "__wrapped__") else ()
     first = [*datatypes, *arguments, "input"][0]
     inputs = []
     for name, value in row.items() if isinstance(row, dict) else [(first, row)]:

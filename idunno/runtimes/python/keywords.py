@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from idunno.models.parameters import shown_default
 from idunno.models.signature import Parameter
+from idunno.runner.signatures.functions import signature_of, without_alias
 
 _TYPES: Final = {
     r"str|literal\[('[^']*',?)+\]": "str",
@@ -37,7 +38,7 @@ _BY_DEFAULT: Final = {
 
 def input_arguments(function: Callable[..., Any], listed: Collection[str] = ()) -> list[inspect.Parameter]:
     """The arguments for the input and for what `load` has returned."""
-    arguments = inspect.signature(function).parameters.values()
+    arguments = signature_of(function).parameters.values()
     required = [one for one in arguments if one.default is one.empty and one.kind is not one.VAR_KEYWORD]
     found = [one for one in required if one.name == "model" or not _is_parameter(one, listed)]
     if all(one.name == "model" for one in found):  # the input may be keyword-only too
@@ -47,7 +48,7 @@ def input_arguments(function: Callable[..., Any], listed: Collection[str] = ()) 
 
 def parameters_of(function: Callable[..., Any], listed: Sequence[str]) -> list[Parameter]:
     """`listed`: the names in model.toml."""
-    arguments = inspect.signature(function).parameters
+    arguments = signature_of(function).parameters
     inputs = [one.name for one in input_arguments(function, listed)]
     by_keyword = [one for one in arguments.values() if one.kind in (one.KEYWORD_ONLY, one.POSITIONAL_OR_KEYWORD)]
     found = [_parameter(one, function) for one in by_keyword if one.name not in inputs and _is_parameter(one, listed)]
@@ -82,6 +83,6 @@ def annotation_of(argument: inspect.Parameter, function: Callable[..., Any]) -> 
     annotation = argument.annotation
     if isinstance(annotation, str):  # perhaps the name of an alias
         annotation = getattr(function, "__globals__", {}).get(annotation, annotation)
-    if annotation is argument.empty:
+    if (annotation := without_alias(annotation)) is argument.empty:
         return ""
     return annotation if isinstance(annotation, str) else inspect.formatannotation(annotation)

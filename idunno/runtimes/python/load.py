@@ -22,6 +22,7 @@ from idunno.base.errors import ModelFailed
 from idunno.models import model_toml
 from idunno.models.kinds.interface import Form, Predictor, Setup
 from idunno.models.signature import TensorSpec
+from idunno.runner.signatures.functions import signature_of
 from idunno.runtimes.python.asynchronous import iterated, waited
 from idunno.runtimes.python.keywords import annotation_of, input_arguments, parameters_of
 from idunno.runtimes.python.row_classes import with_row_classes
@@ -51,7 +52,7 @@ def _find_predictor(setup: Setup, listed: Sequence[str]) -> Predictor:
     """`listed`: the parameters that model.toml names."""
     module = imported(setup.entry, setup.folder)
     loader = getattr(module, "load", None)
-    model = None if loader is None else waited(loader)(*[setup.folder][: len(inspect.signature(loader).parameters)])
+    model = None if loader is None else waited(loader)(*[setup.folder][: len(signature_of(loader).parameters)])
     stream = _stream_of(module, model, listed)
     if stream is None:
         predict = _predict_of(module, model, setup, listed)
@@ -126,7 +127,7 @@ def predictor(
 ) -> Predictor:
     """Pass `call` the form of batch that `function` annotates for `parameter`. Raises
     ModelFailed."""
-    written = annotation_of(inspect.signature(function).parameters[parameter], function).replace("'", "")
+    written = annotation_of(signature_of(function).parameters[parameter], function).replace("'", "")
     plain = re.sub(r"\w+\.(?=\w)|\s|\"", "", written).lower()
     plain = f"list[{plain}]" if of_one else plain  # the annotation is that of one item
     plain = re.sub(r"^(sequence|iterable)\b", "list", plain)

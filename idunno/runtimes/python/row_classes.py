@@ -20,6 +20,7 @@ from typing import Any, Final
 from idunno.base.text import some_of
 from idunno.models.kinds.interface import Predictor, RowsRejected, Setup
 from idunno.runner.adapters.built_in import BuiltInPredictor, public_fields
+from idunno.runner.signatures.functions import signature_of, without_alias
 from idunno.runtimes.common import openapi
 
 TRIAL_CHUNKS: Final = 4
@@ -62,12 +63,13 @@ def with_row_classes(found: Predictor, setup: Setup, inputs: Mapping[str, tuple[
 
 def _row_class(function: Callable[..., Any], parameter: str, *, of_one: bool) -> Any:
     """The pydantic class of a row, or None."""
-    only = SimpleNamespace(__annotations__={"": inspect.signature(function).parameters[parameter].annotation})
+    only = SimpleNamespace(__annotations__={"": signature_of(function).parameters[parameter].annotation})
     try:
         hint = typing.get_type_hints(only, vars(typing) | vars(inspect.getmodule(function) or typing))[""]
     except Exception:  # noqa: BLE001 - a module need not import what its annotations name
         return None
-    cls = hint if of_one else next(iter(typing.get_args(hint)), None)
+    hint = without_alias(hint)
+    cls = hint if of_one else without_alias(next(iter(typing.get_args(hint)), None))
     return cls if isinstance(cls, type) and hasattr(cls, "parse_obj") else None
 
 

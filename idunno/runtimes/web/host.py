@@ -22,6 +22,7 @@ from idunno.runner.hints.loop import LoopWatch
 from idunno.runner.interface.causes import report_exception
 from idunno.runner.interface.tracebacks import Tracebacks
 from idunno.runner.interface.web import HasLeft, Message, Receive, Send, never_leaves
+from idunno.runner.signatures.functions import signature_of
 from idunno.runner.stop.ending import ENDING
 from idunno.runtimes.web.caught_errors import prints_errors, report_caught_errors
 from idunno.runtimes.web.common.running import RunningApp
@@ -196,7 +197,7 @@ class Lifespan:
 
 def is_asgi(app: Any) -> bool:
     is_async = inspect.iscoroutinefunction(app) or inspect.iscoroutinefunction(type(app).__call__)
-    return is_async or "receive" in inspect.signature(app).parameters
+    return is_async or "receive" in signature_of(app).parameters
 
 
 def _limit_threads(threads: int) -> None:

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from functools import partial, wraps
 from typing import Any, Final
 
+from idunno.runner.signatures.functions import signature_of
 from idunno.runtimes.web.serving import Serving
 from idunno.sandbox.child.after_import import Patches
 
@@ -134,7 +135,7 @@ class _Unbound:
 def _force(owner: Any, name: str, **forced: Any) -> None:
     """Let a method always get these arguments, as far as its release has them."""
     method = getattr(owner, name)
-    signature = inspect.signature(method)
+    signature = signature_of(method)
 
     @wraps(method)
     def call(*arguments: Any, **keywords: Any) -> Any:
