@@ -134,11 +134,14 @@ def _import_own_code(module: str, plan: Plan, package: str) -> None:
 def _prepare_imports(plan: Plan, package: str) -> None:
     """Make the node's packages usable in the sandbox. `package`: the folder of idunno's code."""
     from idunno.sandbox.child import packages, stand_ins
+    from idunno.sandbox.child.start_method import fork_by_default
 
     for name in SANDBOXED:
         _compile(os.path.join(package, name))
     if plan.is_confined:
         stand_ins.install()  # before any module binds the originals
+    else:  # only then can it start processes
+        fork_by_default()
     if plan.gpu_path:
         packages.use_gpu_packages(plan.gpu_path)
     if plan.environment:

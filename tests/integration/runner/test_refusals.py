@@ -117,6 +117,10 @@ async def test_programs_are_named_without_their_arguments(tmp_path):
     ("attempt", "named"),
     [
         ("multiprocessing.get_context('fork').Pool(1)", "multiprocessing"),
+        ("multiprocessing.Pool(1)", "multiprocessing"),
+        ("multiprocessing.Process(target=print).start()", "multiprocessing"),
+        ("multiprocessing.Manager()", "multiprocessing"),
+        ("from concurrent.futures import ProcessPoolExecutor as P; P(1).submit(print)", "multiprocessing"),
         ("multiprocessing.get_context('spawn').Process(target=print).start()", "multiprocessing"),
         ("socket.gethostbyname('features.test')", "--network"),
         ("socket.getfqdn('features.test')", "--network"),

@@ -279,6 +279,19 @@ def test_a_node_whose_keys_models_could_read_says_that_it_has_no_sandbox(tmp_pat
     assert "sandbox = false" in Sandboxes(str(tmp_path), is_on=False).unconfined
 
 
+@pytest.mark.parametrize(
+    "line",
+    [
+        # Only the node has NumPy.
+        "import multiprocessing as m, numpy; p = m.Process(target=numpy.zeros, args=[1]); p.start(); p.join(); "
+        "assert p.exitcode == 0",
+        "import multiprocessing as m; m.set_start_method('spawn'); assert m.get_start_method() == 'spawn'",
+    ],
+)
+async def test_without_a_sandbox_a_child_process_has_the_models_packages_or_the_method_it_chose(tmp_path, node, line):
+    assert await tried(tmp_path, [line], is_on=False) == {line: "done"}
+
+
 @pytest.mark.parametrize("machine", system_calls.MACHINES)
 def test_the_filter_fits_the_kernels_limit_on_each_processor(machine):
     assert 100 < len(system_calls.program(machine, 1, network=False)) // 8 < 4096
