@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import platform
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
@@ -91,7 +92,7 @@ def load_model(
     files = files_below(path)
     releases = ReleaseWatch(files, models_in_use(model_kind, files, os.path.relpath(entry, path)))
     start = RunFiles.in_folder(path).launch.start or Start()
-    other_pythons = python_warnings(pythons.unmet(start.pythons), relaxed.lock_of(path))
+    other_pythons = python_warnings(pythons.unmet(start.pythons, platform.python_version()), relaxed.lock_of(path))
     try:
         model, signature = _load(model_kind, setup, on_parts)
     except ModelFailed as error:  # a file of another release fails in any way, with errors that do not say so

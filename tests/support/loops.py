@@ -75,9 +75,7 @@ def run[T](work: Coroutine[Any, Any, T], loop: str = "asyncio", timeout_s: float
     behind: list[dict[str, Any]] = []
 
     def happened(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-        # Up to Python 3.11, a stream server reports each connection whose handler was cancelled.
-        if not isinstance(context.get("exception"), asyncio.CancelledError):
-            behind.append(context)
+        behind.append(context)
 
     async def guarded() -> T:
         asyncio.get_running_loop().set_exception_handler(happened)

@@ -1,18 +1,16 @@
-"""Patterns that Debian 12's Python 3.11.2 would match wrongly if they had a possessive repeat."""
+"""Patterns of a model's process that Debian 12's Python 3.11.2 would match wrongly if they had a
+possessive repeat."""
 
 import os
 import subprocess
 
 import pytest
 
-from idunno.connectors.s3.client.text_parts import _Records
-from idunno.models.kinds.newer_syntax import _F_STRING
 from idunno.runner.signatures.example import _TWO_RECORDS
 from idunno.runtimes.web.container.response_heads import _HEADS
 from tests.needs import not_installed
 
 PYTHON = "/usr/bin/python3"
-RECORDS = _Records(None, [], ",", 1)
 
 
 @pytest.mark.skipif(not os.path.exists(PYTHON), reason=not_installed("the system's Python", "python3"))
@@ -21,9 +19,6 @@ RECORDS = _Records(None, [], ",", 1)
     [
         (_HEADS, b"HTTP/1.1 101 Go\r\n\r\n"),
         (_TWO_RECORDS, b'a"\nb\n'),
-        (_F_STRING, b' f"a""b"'),
-        (RECORDS._plain, b'a,"b'),
-        (RECORDS._escaped, b'a,"b'),
     ],
 )
 def test_the_systems_python_finds_the_same(pattern, text):

@@ -49,8 +49,6 @@ NO_HOST: Final = b":unknown"
 DOMAIN_HOST: Final = b":domain"
 """Marks those of a request for the cluster's domain itself, which needs a key at every address."""
 REASONS: Final = {status.value: status.phrase.encode() for status in HTTPStatus} | {
-    413: b"Content Too Large",  # Python has this name and the next only from 3.13 on
-    422: b"Unprocessable Content",
     499: b"Client Closed Request",
 }
 

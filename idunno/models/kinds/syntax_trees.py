@@ -9,7 +9,6 @@ from itertools import chain, zip_longest
 from pathlib import Path
 from typing import Final, TypeVar, cast
 
-from idunno.models.kinds.newer_syntax import parse_any
 from idunno.models.kinds.survey_cache import Section
 
 KEPT_BYTES_MAX: Final = 16 * 1024 * 1024
@@ -25,14 +24,6 @@ T = TypeVar("T")
 def tree_of(path: Path) -> ast.Module:
     """Raises OSError, and as `ast.parse` does."""
     return _TREES.get(path.absolute(), lambda: ast.parse(path.read_bytes(), path.name), path.stat().st_size)
-
-
-def any_tree_of(path: Path) -> ast.Module:
-    """As `tree_of`, but also for the syntax of a newer Python."""
-    try:
-        return tree_of(path)
-    except SyntaxError:
-        return _TREES.get((parse_any, path.absolute()), lambda: parse_any(path.read_bytes()), path.stat().st_size)
 
 
 def per_node(function: Callable[[N], T]) -> Callable[[N], T]:

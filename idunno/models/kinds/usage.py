@@ -25,7 +25,7 @@ from idunno.models.kinds.files import walk
 from idunno.models.kinds.folders import LISTED_MAX
 from idunno.models.kinds.repositories import CONFIG
 from idunno.models.kinds.survey_cache import Section
-from idunno.models.kinds.syntax_trees import any_tree_of, per_node
+from idunno.models.kinds.syntax_trees import per_node, tree_of
 from idunno.models.known import weights
 
 EXPECT: Final = "`--expect FILE` checks a deploy against your own outputs"
@@ -84,7 +84,7 @@ def modules_of(files: Mapping[str, Path], first: Iterable[str]) -> dict[str, ast
     seen, by_ending = set(wanted), _modules_by_ending(files)
     for name in wanted:  # grows during the loop
         with suppress(SyntaxError, ValueError, RecursionError, OSError):  # rule 2
-            tree = found[name] = any_tree_of(files[name])
+            tree = found[name] = tree_of(files[name])
             # Any folder may be on `sys.path`, or be the package of a relative import.
             imported = {one for ending in _imported_files(tree) for one in by_ending.pop(ending, ())}
             new = [one for _, one in sorted(imported) if one not in seen]

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import platform
 import re
 from collections.abc import Mapping
 from typing import Final
+
+from idunno.base.version import NODE_PYTHON
 
 _QUOTED: Final = r"""\s*=\s*["']([^"'\n]+)["']"""
 PATTERNS: Final = {
@@ -34,9 +35,8 @@ def of_image(image: str) -> str:
     return f"{found[1]}.{found[2]}" if found else ""
 
 
-def unmet(declared: Mapping[str, str]) -> list[str]:
-    """One sentence for all declarations, given by their files, that exclude this interpreter."""
-    own = platform.python_version()
+def unmet(declared: Mapping[str, str], own: str = NODE_PYTHON) -> list[str]:
+    """One sentence for all declarations, given by their files, that exclude the Python `own`."""
     others = {source: wanted for source, wanted in sorted(declared.items()) if not allows(wanted, own)}
     if not others:
         return []

@@ -14,8 +14,10 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.version import NODE_PYTHON
 from idunno.models.findings import Finding, Gain, Kind, offers_in
 from idunno.models.hosted.containers import RELEASE
+from idunno.models.kinds.releases import numbers_of
 from idunno.models.known import pythons
 from idunno.models.known.imports import MODULES
 from idunno.models.requirements.lines import name_of
@@ -25,7 +27,6 @@ from idunno.planner.builds.build import Build, plan_build
 from idunno.planner.builds.candidates import Candidate, entry_files
 from idunno.planner.builds.choosing import own_build, server_builds
 from idunno.planner.builds.moving import for_dockerfile, is_started, of_whole_project
-from idunno.planner.dockerfiles.base_image import has_newer_syntax
 from idunno.planner.dockerfiles.serving import SeveralApps
 from idunno.planner.dockerfiles.writing import write_dockerfile
 from idunno.planner.packages.choosing import LISTS
@@ -158,8 +159,8 @@ def _is_supplied(lack: Finding, planned: Attempt) -> bool:
     folder = build.project.folder
     if lack.subject == RELEASE:
         return any(one.remedy.release for one in planned.findings)
-    if lack.remedy.container == Gain.NEWER_PYTHON:  # and not a typing error
-        return any(has_newer_syntax(folder, name) for name in folder.files if name.endswith(".py"))
+    if lack.remedy.container == Gain.NEWER_PYTHON:  # it may be a typing error, unless the image is newer
+        return _has_newer_python(build.recipe)
     if lack.remedy.container == Gain.OLDER_PYTHON:
         return _may_have_python(build.recipe, lack.subject)
     if lack.remedy.container == Gain.OWN_IMAGE:
@@ -185,4 +186,8 @@ def _may_have_python(recipe: Recipe, wanted: str) -> bool:
 
 def _has_other_python(recipe: Recipe) -> bool:
     version = pythons.of_image(recipe.base)
-    return not version or bool(pythons.unmet({recipe.source: version}))
+    return not version or not pythons.allows(version, NODE_PYTHON)
+
+
+def _has_newer_python(recipe: Recipe) -> bool:
+    return numbers_of(pythons.of_image(recipe.base)) > numbers_of(NODE_PYTHON)

@@ -9,6 +9,7 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
+from idunno.base.version import NODE_PYTHON
 from idunno.models.kinds.releases import numbers_of
 from idunno.models.known import pythons
 from idunno.models.requirements.lines import name_of
@@ -20,7 +21,7 @@ from idunno.planner.needs.code import Code
 from idunno.planner.needs.programs import programs_of, tesseract_languages
 from idunno.planner.packages.choosing import library_of
 from idunno.planner.projects.declarations import declared_pythons
-from idunno.planner.projects.folder import Folder, joined
+from idunno.planner.projects.folder import joined
 from idunno.planner.starts import programs
 from idunno.planner.starts.shell import lines_of
 
@@ -31,7 +32,7 @@ _RUNS_PROGRAMS: Final = re.compile(r"subprocess|\bos\.(system|popen)\(|\bwhich\(
 
 def choose_python(project: Project, serving: Serving, listing: Listing) -> str:
     """Of the releases that the project allows, the nearest to the serving version's, or else to
-    this one. Raises InvalidArgument."""
+    the nodes'. Raises InvalidArgument."""
     if given := project.options.python:
         if not re.fullmatch(r"3\.[0-9]{1,2}(\.[0-9]{1,2})?", given):
             raise InvalidArgument(f"--python takes a version such as 3.12, not {given[:40]!r}")
@@ -39,11 +40,10 @@ def choose_python(project: Project, serving: Serving, listing: Listing) -> str:
     declared = {project.manifest.source: project.manifest.python}
     declared |= declared_pythons(project.folder, joined(serving.places[0], "_"))
     declared |= listing.pythons
-    implied = {name: ">=3.12" for name in serving.modules if has_newer_syntax(project.folder, name)}
-    implied |= dict(limits_of_pins(listing.requirements))
+    implied = dict(limits_of_pins(listing.requirements))
 
-    own, kept = f"3.{sys.version_info.minor}", project.options.serving_python
-    nearest = numbers_of(kept or own)[1]
+    kept = project.options.serving_python
+    nearest = numbers_of(kept or NODE_PYTHON)[1]
     allowed = [f"3.{minor}" for minor in sorted(_MINORS, key=lambda minor: abs(minor - nearest))]
     reason = ""
     for source, wanted in (declared | implied).items():
@@ -54,14 +54,9 @@ def choose_python(project: Project, serving: Serving, listing: Listing) -> str:
             project.warn(f"{source}: its Python {wanted} is not used: `--python` chooses the version")
     if reason:
         project.notes.append(f"it gets Python {allowed[0]}, because of {reason}; `--python` changes that")
-    elif allowed[0] != own:
+    elif allowed[0] != NODE_PYTHON:
         project.notes.append(f"it keeps Python {kept} of the serving version; `--python` changes that")
     return allowed[0]
-
-
-def has_newer_syntax(folder: Folder, module: str) -> bool:
-    """Whether a module seems to fail to parse only because it is written for Python 3.12."""
-    return sys.version_info[1] < 12 and not folder.tree(module).body and bool(folder.any_tree(module).body)
 
 
 def limits_of_pins(lines: Sequence[str]) -> Iterator[tuple[str, str]]:

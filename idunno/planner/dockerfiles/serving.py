@@ -44,6 +44,13 @@ class SeveralApps(Refusal):
     """Nothing decides between a project's apps. It offers each."""
 
 
+_LOAD_FILE: Final = (
+    's = importlib.util.spec_from_loader("_app", importlib.machinery.SourceFileLoader("_app", {!r})); '
+    'm = sys.modules["_app"] = importlib.util.module_from_spec(s); s.loader.exec_module(m)'
+)
+"""Imports a file whose name is no module's as `m`, on every Python that an image may have."""
+
+
 @dataclass(frozen=True, slots=True)
 class Serving:
     """How a container starts its app."""
@@ -291,10 +298,9 @@ def _server_line(project: Project, app: App, launch: Launch, modules: Sequence[s
 
     # No server's command line can name this app.
     server, call = ("uvicorn", "run") if is_asgi else ("waitress", "serve")
-    load = f'importlib.import_module("{module}")'
-    if not is_importable:
-        load = f'importlib.machinery.SourceFileLoader("_app", {in_app(module)!r}).load_module()'
-    code = f"import importlib.machinery, sys, {server}; {server}.{call}({load}.{app.expression}, port=int(sys.argv[1]))"
+    load = f'm = importlib.import_module("{module}")' if is_importable else _LOAD_FILE.format(in_app(module))
+    start = f"{server}.{call}(m.{app.expression}, port=int(sys.argv[1]))"
+    code = f"import importlib.machinery, importlib.util, sys, {server}; {load}; {start}"
     return f"exec python -c {shlex.quote(code)} $PORT"
 
 

@@ -66,7 +66,7 @@ class Code:
     def in_folder(cls, folder: Folder, modules: Sequence[str], variables: Mapping[str, str]) -> Code:
         """`modules` begins with the app's. Without them, all but the tests count."""
         every = [name for name in folder.files if name.endswith(".py") and not TESTS.search(name)]
-        trees = {name: folder.any_tree(name) for name in modules or every}
+        trees = {name: folder.tree(name) for name in modules or every}
         key = folder, tuple(modules), tuple(variables.items())
         return _CODES.get(key, lambda: cls(trees, folder.files, modules[:1] or every, variables))
 

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple, TypeGuard
 
 from idunno.models.kinds.code_paths import UNKNOWN
-from idunno.models.kinds.syntax_trees import any_tree_of, nodes_of, walk
+from idunno.models.kinds.syntax_trees import nodes_of, tree_of, walk
 from idunno.planner.needs.code import BY_FILE, Call, Code, dotted, named_calls
 from idunno.planner.needs.own_files import Written
 from idunno.planner.needs.values import AppValues, argument_of, name_in
@@ -164,7 +164,7 @@ def _trees_from(code: Code, first: str) -> dict[str, ast.Module]:
 def _parsed(code: Code, module: str) -> ast.Module:
     path = code.files[module]
     try:
-        return any_tree_of(path) if path.stat().st_size <= TEXT_BYTES_MAX else ast.Module([], [])
+        return tree_of(path) if path.stat().st_size <= TEXT_BYTES_MAX else ast.Module([], [])
     except SyntaxError, ValueError, RecursionError:  # the app's start reports that
         return ast.Module([], [])
 

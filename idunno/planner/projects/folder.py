@@ -19,7 +19,7 @@ from idunno.models.kinds.files import is_included
 from idunno.models.kinds.ignore_file import IGNORE, IgnoreFile
 from idunno.models.kinds.module_index import index_of
 from idunno.models.kinds.survey_cache import Section
-from idunno.models.kinds.syntax_trees import any_tree_of, per_node, tree_of
+from idunno.models.kinds.syntax_trees import per_node, tree_of
 from idunno.planner.projects.survey import per_folder
 from idunno.planner.starts.recipes import Recipe
 
@@ -76,7 +76,6 @@ class Folder:
         """Its copies, one for each way in which its services were read, and for each device."""
         self._texts: dict[str, str] = {}
         self._trees: dict[str, ast.Module] = {}
-        self._newer_trees: dict[str, ast.Module] = {}
         self._held = _Held()
         self._scanned = 0
         for top, folders, names in os.walk(root, followlinks=True):
@@ -144,15 +143,6 @@ class Folder:
                     self.invalid[name] = str(error)
         return self._trees[name]
 
-    def any_tree(self, name: str) -> ast.Module:
-        """As `tree`, but also for a module with the syntax of a newer Python."""
-        tree = self.tree(name)
-        if name in self.invalid and name not in self._newer_trees:
-            self._newer_trees[name] = tree
-            with suppress(SyntaxError, ValueError, RecursionError, MemoryError):
-                self._newer_trees[name] = any_tree_of(self.files[name])
-        return self._newer_trees.get(name, tree)
-
     def module(self, path: str) -> str:
         """The file of the module a/b; "" if there is none."""
         if (package := joined(path, "__init__.py")) in self.files:
@@ -171,7 +161,7 @@ class Folder:
         roots = [(place, self._importable.get(place, set())) for place in places]
         for name in modules:  # grows during the loop
             # Without the roots that have none of its imports, most entries share one result.
-            wanted = _top_names(self.any_tree(name))
+            wanted = _top_names(self.tree(name))
             useful = tuple(root for root, names in roots if not names.isdisjoint(wanted))
             for need, files in self._resolved_imports(name, useful):
                 needs.append(need)
@@ -192,7 +182,7 @@ class Folder:
     def _resolved_imports(self, name: str, roots: tuple[str, ...]) -> list[tuple[Import, list[str]]]:
         """A module's imports of the project's own code, each with the files that it runs."""
         resolved = []
-        for level, module, members in _imports(self.any_tree(name)):
+        for level, module, members in _imports(self.tree(name)):
             for root in parents(name)[level - 1 : level] if level else roots:
                 path = f"{root}/{module}".strip("/")
                 found = [self.module(path)]

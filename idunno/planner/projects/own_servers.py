@@ -50,7 +50,7 @@ def _scripts_of(folder: Folder, names: Sequence[str], helpers: Sequence[OwnServe
     for name in names:
         modules = folder.imported(name)[0][1:]
         library = next((one.library for one in helpers if one.file in modules), "")
-        if library and isinstance(folder.any_tree(name).body[-1], ast.If | ast.Expr):
+        if library and isinstance(folder.tree(name).body[-1], ast.If | ast.Expr):
             yield OwnServer(name, library)
 
 
@@ -75,7 +75,7 @@ def likeliest(folder: Folder, servers: Sequence[OwnServer]) -> list[OwnServer]:
 
 def _only_defines(folder: Folder, server: OwnServer) -> bool:
     """Whether the server is in a function or class that its module does not call."""
-    body = folder.any_tree(server.file).body
+    body = folder.tree(server.file).body
     definitions = [one for one in body if isinstance(one, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef)]
     if not definitions or server.library == "bentoml":  # whose services are classes
         return False

@@ -173,7 +173,7 @@ def unnamed_stores(folder: Folder, sent: Collection[str], values: Sequence[str])
     if not (stores := credential_stores(folder, sent)):
         return []
     modules = [name for name in sent if name.endswith(".py") and name in folder.files]
-    named = named_files(folder, modules, CodePaths({name: folder.any_tree(name) for name in modules}), values)
+    named = named_files(folder, modules, CodePaths({name: folder.tree(name) for name in modules}), values)
     return [name for name in stores if name not in named]
 
 

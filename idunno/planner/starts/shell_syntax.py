@@ -12,8 +12,7 @@ from idunno.planner.starts.shell import SUBSTITUTION, Words
 CHARACTERS_MAX: Final = 100_000
 NESTING_MAX: Final = 30
 _QUOTED: Final = rf"""{SUBSTITUTION}|\$\{{[^{{}}\n]*\}}|"(?:{SUBSTITUTION}|\\.|[^"\\])*+"|'[^']*'|\\[^\n]"""
-_WORD: Final = rf"""(?>(?:{_QUOTED}|(?<=[\w=])\([^()]*\)|[^\s;&|<>()"'\\])+)"""
-"""An atomic group: before Python 3.11.5, a lookbehind makes `++` end at the wrong place."""
+_WORD: Final = rf"""(?:{_QUOTED}|(?<=[\w=])\([^()]*\)|[^\s;&|<>()"'\\])++"""
 _TOKEN: Final = re.compile(
     r"(?P<skipped>[^\S\n]+|\\[ \t]*\n(?:[ \t]*#[^\n]*\n)*|#[^\n]*"
     r"|[\d&]?>+ *(?:&[\d-]|/dev/\w+))"  # a redirection that makes no file

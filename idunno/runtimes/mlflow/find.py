@@ -4,12 +4,12 @@
 from __future__ import annotations
 
 import re
-import sys
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.version import NODE_PYTHON
 from idunno.models.kinds.contents import first, yaml_value
 from idunno.models.kinds.files import REQUIREMENTS, files_in, with_packages
 from idunno.models.kinds.interface import Found, Kind
@@ -36,7 +36,7 @@ def find(path: Path, api: str) -> Found | None:
         raise InvalidArgument(f"{folder / DESCRIPTION} has no flavour python_function: {BY_CODE}")
     python = yaml_value(config, "python_version").split(".")[:2]
     notes = []
-    if python not in ([""], [str(part) for part in sys.version_info[:2]]) and b"cloudpickle" in config:
+    if python not in ([""], NODE_PYTHON.split(".")) and b"cloudpickle" in config:
         notes.append(
             f"{folder} was pickled by Python {'.'.join(python)}: its own functions run only on nodes with that version"
         )

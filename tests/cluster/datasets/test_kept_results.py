@@ -190,7 +190,6 @@ def test_a_plain_input_continues_from_a_tar_and_a_copy_without_times_costs_no_hi
     copy_back(lake.input)
     assert "3 earlier results" in refusal(lake, **options)
     with tarfile.open(lake.folder / "in.tar") as backup:
-        backup.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.2 has no filters
         backup.extractall(lake.folder)
     assert (lake.run("times", **options).scored, factors(lake, format)) == (0, [2, 2, 2])
     lake.put("3.csv", {"x": [4]})

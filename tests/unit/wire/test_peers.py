@@ -233,7 +233,7 @@ async def test_dropping_a_node_ends_its_calls_at_once(loop: str) -> None:
 
 
 async def test_a_silent_address_costs_a_call_its_own_deadline_and_no_more() -> None:
-    kept: list[object] = []  # since Python 3.13 a dropped stream closes its connection
+    kept: list[object] = []  # a dropped stream closes its connection
     async with pooled() as (pool, endpoints, _, _, _):
         silent = await asyncio.start_server(lambda *streams: kept.append(streams), "127.0.0.1", 0)
         port = silent.sockets[0].getsockname()[1]

@@ -185,7 +185,7 @@ async def test_nobody_there_a_silent_one_and_a_port_in_use_are_named(loop: str) 
             await other.listen_tcp("127.0.0.1", port, home.server_context())
     with pytest.raises(Unavailable, match=r"cannot reach .*is the node running"):
         await connect_tcp("127.0.0.1", port, home.client_context(home.user), timeout_s=5)
-    kept: list[object] = []  # since Python 3.13 a dropped stream closes its connection
+    kept: list[object] = []  # a dropped stream closes its connection
     silent = await asyncio.start_server(lambda *streams: kept.append(streams), "127.0.0.1", 0)
     silent_port = silent.sockets[0].getsockname()[1]
     for context in (home.client_context(home.user), None):

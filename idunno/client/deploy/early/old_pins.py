@@ -2,44 +2,41 @@
 
 from __future__ import annotations
 
-import platform
 import re
-from typing import Final
 
 from idunno.base.text import some_of
+from idunno.base.version import NODE_PYTHON
 from idunno.models.findings import Finding, Gain, Kind, Remedy
 from idunno.models.kinds import FoundModel
 from idunno.models.known import pythons
-from idunno.models.requirements import RELAX, applying, split_hashes
+from idunno.models.requirements import RELAX, applies, split_hashes
 from idunno.models.requirements.lines import name_of
 from idunno.planner.advice.attempts import Attempt
 from idunno.planner.dockerfiles.base_image import limits_of_pins
 
-_TORCH_1_13: Final = re.compile(r"(?i)torch[=~<]=1\.13[\d.*]*")
-"""PyPI has its wheels for Python 3.11. An image still gets an older Python, because the matching
-torchvision has no such wheel."""
-
 
 def old_pins(attempt: Attempt) -> list[Finding]:
     """One finding for all such pins, or none. Its subject is the range of Pythons that has their
-    wheels. This Python stands for the workers'. Raises InvalidArgument."""
+    wheels. Raises InvalidArgument."""
     options, found = attempt.options, attempt.found
     if found is None or options.container or options.relax or found.run_files.requirements.mode == RELAX:
         return []
-    python = ".".join(platform.python_version_tuple()[:2])
-    pins = [pin for pin in _from_the_index(found) if not (python == "3.11" and _TORCH_1_13.fullmatch(pin))]
-    lacking = {pin: limit for pin, limit in limits_of_pins(pins) if not pythons.allows(limit, python)}
+    pins = _from_the_index(found)
+    lacking = {pin: limit for pin, limit in limits_of_pins(pins) if not pythons.allows(limit, NODE_PYTHON)}
     if not lacking:
         return []
-    text = f"PyPI has no wheel of {some_of(list(lacking))} for Python {python}, and the sandbox installs only wheels"
+    text = (
+        f"PyPI has no wheel of {some_of(list(lacking))} for Python {NODE_PYTHON}, and the sandbox installs only wheels"
+    )
     remedy = Remedy(container=Gain.OLDER_PYTHON, relax=True)
     return [Finding(Kind.OTHER, "", text, remedy, subject=",".join(lacking.values()))]
 
 
 def _from_the_index(found: FoundModel) -> list[str]:
-    """The requirements that apply here and have no wheel in the project, each as a name and its
+    """The requirements that apply on nodes and have no wheel in the project, each as a name and its
     versions."""
     wheels = [one.name.rpartition("/")[2] for one in found.files if one.name.endswith(".whl")]
     own = {name_of(wheel.partition("-")[0]) for wheel in wheels}
-    lines = [split_hashes(line)[0] for line in applying(found.run_files.requirements.lines)]
+    python = {"python_version": NODE_PYTHON, "python_full_version": f"{NODE_PYTHON}.99"}
+    lines = [split_hashes(line)[0] for line in found.run_files.requirements.lines if applies(line, **python)]
     return [re.sub(r"\[.*?\]|;.*|\s", "", line) for line in lines if name_of(line) not in own]

@@ -120,8 +120,7 @@ class _Records:
         self._part, self._lines, self._width = part, iter(lines), width
         self._ahead: deque[bytes] = deque()  # lines that were read to judge an earlier one
         self._escapes = Escapes(separator, partial(csv.reader, delimiter=separator, strict=True), spaced=False)
-        # Before Python 3.11.5, `*+` after these groups ends wrongly.
-        line = rb'(?>(?:(?:"(?>(?:TEXT|"")*)"[^SEP]*+|(?!")[^SEP]*+)(?:SEP|\Z))*)'
+        line = rb'(?:(?:"(?:TEXT|"")*+"[^SEP]*+|(?!")[^SEP]*+)(?:SEP|\Z))*+'
         line = line.replace(b"SEP", re.escape(separator.encode()))
         self._plain, self._escaped = (re.compile(line.replace(b"TEXT", one)) for one in (rb'[^"]++', rb'[^"\\]++|\\.'))
 
