@@ -19,7 +19,7 @@ from idunno.base.version import VERSION
 from idunno.node.directory.identity import running_pid
 from tests.cluster.harness import CACHE, TOP, Cluster, until
 
-PREVIOUS, PREVIOUS_COMMIT = "0.7.0", "cb1307be4f83cb6182ddbe7f10d889a2edd6cb6e"
+PREVIOUS, PREVIOUS_COMMIT = "0.8.0", "c97b74ba334838391a1f6590f4a4f8e68b633924"
 RELEASES = CACHE / "releases"
 
 

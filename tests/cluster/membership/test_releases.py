@@ -22,7 +22,7 @@ pytestmark = pytest.mark.cluster
 
 LAST_COMMIT_BEFORE = "e2d7df0b92ba45f2e80e6052129584cd559bb794"
 """The last one on main of machine version 6: release 0.3.0."""
-assert STATE_MACHINE_VERSION <= 11, "a new machine version: PREVIOUS is another one now"
+assert STATE_MACHINE_VERSION <= 12, "a new machine version: PREVIOUS is another one now"
 
 ROWS = 300 * max(1, (os.cpu_count() or 1) // 3)  # in proportion to the slots of a node
 MODEL = "import time\n\ndef predict(batch):\n    time.sleep(0.05)\n    return batch[:, 0] * 2\n"

@@ -63,6 +63,13 @@ DIGESTS_10 = {
     2000: "45d3b821611f2d349090d07e9ca36ebc8d749cd8b3c54baaad2036449c16a886",
     3000: "874ed279598a59344d550913b4d7d3c3f8e6baa4ac24a3de9c62fc73736784ea",
 }
+LOG_11 = LOG.with_name("version-11.log.xz")
+"""A random history by release 0.8.0 on Python 3.11, up to version 11."""
+DIGESTS_11 = {
+    1000: "a0c732d63767a4a60a09b2438fde8e602ed446fca1fbc545b714af7333b0e9b3",
+    2000: "8b2ecc6a17e022f8b55c358d360b6f7722b2d3fd8deae2d029b7b85179df46c9",
+    3000: "2f11e0f758ca08d6eabc58aae2d42eef1d9ff134da0c4cdd700dbbbe38ad7fb5",
+}
 
 
 def _log(path: Path = LOG) -> list[bytes]:
@@ -78,8 +85,9 @@ def _log(path: Path = LOG) -> list[bytes]:
         (LOG_8, DIGESTS_8, 8),
         (LOG_9, DIGESTS_9, 9),
         (LOG_10, DIGESTS_10, 10),
+        (LOG_11, DIGESTS_11, 11),
     ],
-    ids=["4", "6", "7", "8", "9", "10"],
+    ids=["4", "6", "7", "8", "9", "10", "11"],
 )
 def test_a_log_makes_the_machine_that_its_own_release_made(path, digests, version) -> None:
     whole, restored = ClusterStateMachine(), ClusterStateMachine()
