@@ -1,19 +1,21 @@
-"""The scripts and the role on a machine whose Python does not fit. Downloads are stand-ins."""
+"""The scripts on a machine whose Python does not fit. Downloads are stand-ins."""
 
+import os
 import shlex
 import sys
 
 import pytest
 
 from tests.cluster.harness import TOP
-from tests.integration.base.installing.support import BASH, follow, link_programs, run, write_programs
+from tests.integration.base.installing.support import BASH, follow, link_programs, python_without, run, write_programs
 
 pytestmark = pytest.mark.slow
 
 VERSION = "sys.version_info = collections.namedtuple('Version', 'major minor micro releaselevel')"
 FAULTS = {
-    "too old": f"{VERSION}(3, 10, 12, 'final')",
-    "a release candidate": f"{VERSION}(3, 11, 0, 'candidate')",
+    "too old": f"{VERSION}(3, 13, 12, 'final')",
+    "too new": f"{VERSION}(3, 15, 1, 'final')",
+    "a release candidate": f"{VERSION}(3, 14, 0, 'candidate')",
     "without venv": "sys.modules['ensurepip'] = None",
 }
 UV = 'for venv; do :; done; mkdir -p "$venv/bin"; cp ~/bin/true "$venv/bin/python"'
@@ -40,9 +42,20 @@ def test_the_scripts_get_an_environment_in_the_same_shell(variables, tmp_path):
     assert (tmp_path / "venv/.installed").exists()
 
 
-def test_the_role_stops_a_new_host_with_a_step_of_the_manual(variables, tmp_path):
-    refused = run("python3", TOP / "deploy/ansible/roles/idunno/files/survey.py", tmp_path, tmp_path, env=variables)
+def test_the_scripts_refuse_an_environment_of_another_python_and_keep_it(tmp_path):
+    (tmp_path / "old venv/lib/python3.11").mkdir(parents=True)
+    write_programs(tmp_path / "old venv/bin", python="true")
+    variables = os.environ | {"IDUNNO_VENV": str(tmp_path / "old venv")}
+    refused = run(BASH, "-euc", "source scripts/environment", cwd=TOP, env=variables)
     assert refused.returncode == 1
-    step = refused.stderr.split("`")[1]
-    manual = (TOP / "docs/getting-started/installation.md").read_text()
-    assert step in manual or step.endswith(f" python3.{sys.version_info.minor}-venv")
+    assert (tmp_path / "old venv/bin/python").exists()
+    follow(refused.stderr)
+    assert not (tmp_path / "old venv").exists()
+
+
+def test_a_node_without_onnxruntime_names_the_command_that_installs_it(tmp_path):
+    python = python_without("onnxruntime", tmp_path / "venv")
+    refused = run(python, "-m", "idunno", "init", "--dir", tmp_path / "node", "--listen", "127.0.0.1:7400")
+    assert refused.returncode == 1
+    assert shlex.split(refused.stderr.split("`")[1]) == [str(python), "-m", "pip", "install", "onnxruntime"]
+    assert not (tmp_path / "node").exists()
