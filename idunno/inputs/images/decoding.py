@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import io
 import struct
+import threading
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
@@ -33,6 +34,7 @@ Resize: TypeAlias = Callable[[int, int], tuple[int, int]]
 _Draft: TypeAlias = tuple[tuple[int, int], tuple[float, float, float, float]]
 """The size that a reduced JPEG must get, and the box that the original fills in it."""
 
+_PILLOW_LIMIT_LOCK: Final = threading.Lock()
 _ORIENTATION: Final = 0x0112  # EXIF's tags
 _SUBFILE: Final = 0x00FE
 _PHOTOMETRIC: Final = 0x0106
@@ -114,8 +116,19 @@ def _open(content: bytes) -> Image.Image:
         return Image.open(io.BytesIO(content), formats=FORMATS)
     except Image.DecompressionBombError:
         if content.startswith(b"\xff\xd8"):  # may be decoded at a reduced size
-            return JpegImagePlugin.JpegImageFile(io.BytesIO(content))
+            return _open_large_jpeg(content)
         raise
+
+
+def _open_large_jpeg(content: bytes) -> Image.Image:
+    """Pillow has one limit for the whole process, which also protects other formats and the model's
+    own code. So it is raised only while the header is read, and no further than needed."""
+    with _PILLOW_LIMIT_LOCK:
+        usual, Image.MAX_IMAGE_PIXELS = Image.MAX_IMAGE_PIXELS, JPEG_PIXELS_MAX // 2  # it refuses above twice this
+        try:
+            return JpegImagePlugin.JpegImageFile(io.BytesIO(content))
+        finally:
+            Image.MAX_IMAGE_PIXELS = usual
 
 
 def _open_boxes(content: bytes) -> Image.Image:

@@ -1,7 +1,7 @@
 # Pictures as phones, scanners and programs write them, and the rows that models get of them.
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Any
 
 import msgspec
@@ -202,6 +202,15 @@ def test_a_large_jpeg_is_decoded_at_a_reduced_size(monkeypatch: pytest.MonkeyPat
             preprocess(content, small, squares)
     with pytest.raises(RowError, match="1024 x 512 pixels, more than 100000: make it smaller"):
         preprocess(saved(photo, "JPEG"), port(3, None, None), ImagePreprocessing())
+
+
+@pytest.mark.parametrize("length", [None, 170], ids=["whole", "truncated header"])
+def test_a_large_jpeg_leaves_the_limit_of_pillow_as_it_was(monkeypatch: pytest.MonkeyPatch, length: int | None) -> None:
+    content = saved(corners().resize((1024, 512)), "JPEG")[:length]
+    monkeypatch.setattr(Image, "MAX_IMAGE_PIXELS", 100_000)
+    with pytest.raises(RowError, match="cannot be decoded") if length else nullcontext():
+        assert decoding.decode(content, "RGB").size == (1024, 512)
+    assert Image.MAX_IMAGE_PIXELS == 100_000
 
 
 def change_by_reducing(content: bytes, **steps: Any) -> float:
