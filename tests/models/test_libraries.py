@@ -127,16 +127,15 @@ def test_xgboost_answers_as_the_class_that_saved_it(tmp_path, serve, table):
     assert needs(tmp_path / "all.ubj")[0] == needs(tmp_path / "best.json")[0] == f"xgboost-cpu=={xgboost.__version__}"
 
 
-def test_xgboost_refuses_categories_that_it_does_not_know_or_has_stored_damaged(tmp_path, serve):
+def test_xgboost_refuses_categories_that_it_does_not_know_and_takes_those_outside_ascii(tmp_path, serve):
     import xgboost
 
-    for name, towns in (("plain.ubj", ["Bonn", "Ulm"]), ("cut.ubj", ["Köln", "Ulm"])):
+    for name, towns in (("plain.ubj", ["Bonn", "Ulm"]), ("umlaut.ubj", ["Köln", "Ulm"])):
         rows = pandas.DataFrame({"town": pandas.Categorical(towns * 5), "n": range(10)})
         xgboost.XGBRegressor(enable_categorical=True).fit(rows, [1, 2] * 5).save_model(tmp_path / name)
     known, unknown = serve(tmp_path / "plain.ubj")("town,n\nUlm,1\nRom,1\n", "csv")
     assert (round(known), "the category 'Rom'" in unknown) == (2, True)
-    with pytest.raises(ValueError, match="categories of town damaged"):
-        serve(tmp_path / "cut.ubj")
+    assert list(map(round, serve(tmp_path / "umlaut.ubj")("town,n\nKöln,0\nUlm,1\n", "csv"))) == [1, 2]
 
 
 def test_lightgbm_finds_its_categories_and_columns_with_blanks(tmp_path, serve, table):

@@ -27,6 +27,8 @@ from idunno.runtimes.trees.lightgbm import link_of
 
 _XGBOOST_INTEGERS: Final = dict(enumerate(("i1", "u1", "i2", "u2", "i4", "u4", "i8", "u8"), start=9))
 """By XGBoost's number for the type of an array. It rejects categories of another integer type."""
+_XGBOOST_UTF8: Final = [3, 4]
+"""Earlier releases split the bytes of pandas' categories at the offsets of their characters."""
 _PROBED_CELLS: Final = 200_000
 CATBOOST_BLOCK_ROWS: Final = 128
 """One thread computes these, while the others would spin."""
@@ -108,29 +110,33 @@ class XGBoost(Booster):
         self.names, self.width = list(booster.feature_names or ()), booster.num_features()
         self._places = [at for at, kind in enumerate(booster.feature_types or ()) if kind == "c" and self.names]
         self.booster, self.missing = booster, recorded_missing(model)
-        learner = json.loads(booster.save_config())["learner"]
+        config = json.loads(booster.save_config())
+        learner = config["learner"]
         self.objective = learner["objective"]["name"]
         self.scores = max(int(learner["learner_model_param"].get(key, 1)) for key in ("num_class", "num_target"))
         self._arrays: dict[int, Any] = {}
         if self._places:
             stored = json.loads(booster.save_raw("json"))["learner"]["gradient_booster"]
-            self.doubt = self._read(stored.get("gbtree", stored)["model"].get("cats", {}).get("enc"))
+            encodings = stored.get("gbtree", stored)["model"].get("cats", {}).get("enc")
+            self.doubt = self._read(encodings, "utf-8" if config["version"] >= _XGBOOST_UTF8 else "ascii")
         self.categories = {} if self.doubt else {at: known.tolist() for at, known in self._arrays.items()}
 
-    def _read(self, encodings: Sequence[Mapping[str, Any]] | None) -> str:
-        """Returns the doubt."""
+    def _read(self, encodings: Sequence[Mapping[str, Any]] | None, charset: str) -> str:
+        """Returns the doubt. `charset`: what the installed release keeps intact."""
         if not encodings:
             return "the model has categorical columns, but not the categories' names: save it with XGBoost 3.1 or later"
         for at in self._places:
             values, offsets = encodings[at]["values"], encodings[at].get("offsets")
             if offsets is None:
                 self._arrays[at] = np.array(values, _XGBOOST_INTEGERS[encodings[at]["type"]])
-            elif (text := bytes(byte % 256 for byte in values)).isascii():
-                self._arrays[at] = np.array([text[start:end].decode() for start, end in pairwise(offsets)], object)
-            else:  # it splits the bytes at character offsets
+                continue
+            text = bytes(byte % 256 for byte in values)
+            try:
+                self._arrays[at] = np.array([text[a:b].decode(charset) for a, b in pairwise(offsets)], object)
+            except UnicodeDecodeError:
                 return (
-                    f"XGBoost has stored the categories of {self.names[at]} damaged, as it does with letters outside "
-                    "ASCII: rename them before the training, or write a model.py"
+                    f"XGBoost has stored the categories of {self.names[at]} damaged, as releases before 3.4 do with "
+                    "letters outside ASCII: train it with a later one, rename them, or write a model.py"
                 )
         return ""
 

@@ -149,7 +149,7 @@ def test_xgboost_gets_a_sparse_matrix_if_the_example_is_one(save, tmp_path):
     assert idunno.load(tmp_path).predict(rows.toarray().tolist()) == pytest.approx(model.predict(rows))
 
 
-def test_the_example_supplies_the_categories_that_xgboost_stores_damaged(save, tmp_path):
+def test_xgboost_takes_single_rows_with_a_missing_category_or_one_outside_ascii(save, tmp_path):
     from xgboost import XGBRegressor
 
     rows = pd.DataFrame({"city": pd.Categorical(["Köln", "München", "Ulm", None] * 5)})

@@ -3,6 +3,7 @@
 # ruff: noqa: F811
 from __future__ import annotations
 
+import math
 import pickle
 import re
 
@@ -15,6 +16,7 @@ from idunno.models import model_toml
 from idunno.models.kinds import find_model
 from idunno.runner.load import load_model
 from idunno.runtimes.sklearn.find import requirements
+from idunno.runtimes.tabular import boosters
 from tests.support.python_models import Process, serve, write  # noqa: F401
 from tests.support.samples.fitted_models import files_of, records_of
 
@@ -101,17 +103,49 @@ def test_if_no_cell_can_show_it_model_toml_must(tmp_path, serve, is_natural):
         assert earlier(records_of(table))[0] == pytest.approx(booster.predict(table))
 
 
-def test_a_wrapped_model_in_doubt_takes_only_a_table_that_has_its_categoricals(tmp_path, serve):
+def test_a_wrapped_model_in_doubt_takes_only_a_table_that_has_its_categoricals(tmp_path, serve, monkeypatch):
     import pandas as pd
     from sklearn.ensemble import VotingRegressor
     from xgboost import XGBRegressor
 
+    monkeypatch.setattr(boosters, "_XGBOOST_UTF8", [math.inf])  # as if the installed release were older
     table = pd.DataFrame({"city": pd.Categorical(["Zürich", "Bern"] * 10), "x": 1.0})
     model = VotingRegressor([("trees", XGBRegressor(n_estimators=2, enable_categorical=True))]).fit(table, [1, 5] * 10)
     served = serve(write(tmp_path / "given", {"m.pkl": pickle.dumps(model)}))
     assert served(table.to_parquet(), "parquet") == pytest.approx(model.predict(table))
     with pytest.raises(ValueError, match="ASCII"):
         served(table.to_csv(index=False), "csv")
+
+
+@pytest.mark.parametrize("accelerate", ["true", "false"])
+@pytest.mark.parametrize("name", ["m.pkl", "m.ubj", "booster.json"])
+def test_xgboost_takes_categories_outside_ascii(tmp_path, serve, name, accelerate):
+    import pandas as pd
+    from xgboost import XGBRegressor
+
+    table = pd.DataFrame({"city": pd.Categorical(["Köln", "東京", "Ulm", "Łódź", None] * 5), "x": 1.0})
+    model = XGBRegressor(n_estimators=3, enable_categorical=True).fit(table, np.arange(25) % 5)
+    folder = write(tmp_path / "given", {"model.toml": f"accelerate = {accelerate}"})
+    if name == "m.pkl":
+        (folder / name).write_bytes(pickle.dumps(model))
+    else:
+        (model if name == "m.ubj" else model.get_booster()).save_model(folder / name)
+    served, expected = serve(folder), model.predict(table).tolist()
+    assert served.signature.execution.startswith("compiled") == (accelerate == "true")
+    assert served(table.to_csv(index=False), "csv") == pytest.approx(expected)
+    assert [served([row])[0] for row in records_of(table[:5])] == pytest.approx(expected[:5])
+
+
+def test_xgboost_categories_that_are_cut_within_a_letter_are_refused(tmp_path, serve):
+    import pandas as pd
+    from xgboost import XGBRegressor
+
+    table = pd.DataFrame({"city": pd.Categorical(["Tromsø", "Ulm"] * 10)})
+    file = tmp_path / "m.json"
+    XGBRegressor(n_estimators=2, enable_categorical=True).fit(table, [1, 5] * 10).save_model(file)
+    file.write_text(file.read_text().replace('"offsets":[0,7,10]', '"offsets":[0,6,10]'))
+    with pytest.raises(ValueError, match="categories of city damaged"):
+        serve(file)
 
 
 def test_xgboost_gets_integer_categories_in_their_own_type(tmp_path, serve):
