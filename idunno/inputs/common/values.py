@@ -134,10 +134,10 @@ def table(
             return None  # only Python takes 1_000 for a number
         kind: Any = float if target.kind == "f" else int
         cells = map(kind, chain.from_iterable(rows))
-        array = np.fromiter(cells, np.float64 if kind is float else np.int64, len(rows) * width)
+        flat = np.fromiter(cells, np.float64 if kind is float else np.int64, len(rows) * width)
     except (ValueError, TypeError, OverflowError):
         return None
-    return cast(array.reshape(-1, width), target)
+    return cast(flat.reshape(-1, width), target)
 
 
 def _to_text(item: object, spec: TensorSpec) -> str:

@@ -71,7 +71,7 @@ class Frame:
         """For each row, whether it has a missing value."""
         import pandas
 
-        return np.any([np.zeros(len(self), bool), *map(pandas.isna, self.columns.values())], axis=0)  # type: ignore[no-any-return]
+        return np.any([np.zeros(len(self), bool), *map(pandas.isna, self.columns.values())], axis=0)
 
     def blank(self, row: int, name: str | int) -> None:
         """Make a value missing. Integers become floats, as in pandas."""

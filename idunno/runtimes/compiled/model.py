@@ -100,7 +100,7 @@ class Compiler:
             raise Unsupported("its inputs are not the columns that it was trained with")
         place = names.index(offset.name)
         own = np.array([at for at in range(len(features)) if at != place or offset.is_feature])
-        estimator = self.steps(steps, Transform(unchanged, [features[at] for at in own]))
+        estimator = self.steps(steps, Transform(unchanged, [features[at] for at in own.tolist()]))
         features[place].probe_at(np.linspace(-3, 3, 20))
 
         def score(matrix: Array) -> Array:

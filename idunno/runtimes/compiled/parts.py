@@ -136,7 +136,8 @@ def decline_extreme(matrix: Array, *, allow_missing: bool) -> None:
     if matrix.size <= _LISTED_CELLS and math.hypot(*matrix.ravel().tolist()) <= LARGEST:
         return
     if matrix.size > _FEW_CELLS:  # two passes that allocate nothing; fmax and fmin skip NaN
-        highest, lowest = (np.fmax, np.fmin) if allow_missing else (np.maximum, np.minimum)
+        highest: np.ufunc = np.fmax if allow_missing else np.maximum
+        lowest: np.ufunc = np.fmin if allow_missing else np.minimum
         if highest.reduce(matrix, axis=None) <= LARGEST and lowest.reduce(matrix, axis=None) >= -LARGEST:
             return
     sizes = np.abs(matrix)

@@ -67,7 +67,7 @@ class _Lookup:
 
     def __call__(self, values: Array) -> Array:
         places = self._keys.searchsorted(values)
-        found = np.where(self._keys[places] == values, self._codes[places], -1.0)
+        found: Array = np.where(self._keys[places] == values, self._codes[places], -1.0)
         return found if self._missing < 0 else np.where(np.isnan(values), self._missing, found)
 
 
@@ -105,7 +105,8 @@ def _index_to_string(slot: Slot) -> Column:
 
     def compute(cells: Array) -> Array:
         slot.reject(~((cells > -1) & (cells < len(labels))), lambda row: f"{shown(source.name, cells[row])}: no label")
-        return labels.take(cells.astype(int))
+        found: Array = labels.take(cells.astype(int))
+        return found
 
     return slot.made(STRINGS, compute, source)
 

@@ -92,7 +92,8 @@ def _binarizer(slot: Slot) -> Column:
 
     def compute(given: Vectors) -> Vectors:
         if source.form == VECTORS and threshold < 0:  # Spark starts from ones here, so NaN becomes one
-            return np.where(vectors.dense(given) <= threshold, 0.0, 1.0)
+            flags: Array = np.where(vectors.dense(given) <= threshold, 0.0, 1.0)
+            return flags
         return vectors.mapped(given, lambda values: (values > threshold) * 1.0)
 
     return slot.made(source.form, compute, source, width=source.width, is_sparse=is_sparse, is_compressed=True)

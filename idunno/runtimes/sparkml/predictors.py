@@ -40,7 +40,8 @@ def _affine(weights: Array, intercepts: Array | float, is_sparse: bool = False) 
         if is_sparse:
             kept = is_used[given.columns] if isinstance(given, vectors.Sparse) else is_used
             given = vectors.mapped(given, lambda values: np.where(kept, values, 0.0))
-        return vectors.products(given, weights) + intercepts
+        scores: Array = vectors.products(given, weights) + intercepts
+        return scores
 
     return score
 
