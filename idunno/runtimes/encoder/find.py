@@ -39,8 +39,9 @@ from idunno.runtimes.encoder.settings import (
 from idunno.runtimes.encoder.transformer import Config
 from idunno.runtimes.export import plans
 
-REQUIREMENTS: Final = ("tokenizers>=0.21,<0.24", NO_DEPS)
-"""numpy and onnxruntime are the node's. tokenizers needs its 15 dependencies only to download."""
+REQUIREMENTS: Final = ("tokenizers>=0.21,<1", NO_DEPS)
+"""numpy and onnxruntime are the node's. tokenizers needs its 15 dependencies only to download.
+Its release 1.0 returns no offsets and no words of tokens, which entities and answers need."""
 ALIASES: Final = {
     "embeddings": EMBEDDINGS,
     "sentence-similarity": EMBEDDINGS,

@@ -25,6 +25,9 @@ MISSING_S: Final = 1.0
 """Containers round their duration, and count the codec's padding."""
 FORMATS: Final = "aac,aiff,amr,asf,au,avi,caf,flac,matroska,mov,mp3,mpeg,mpegts,ogg,w64,wav"
 """FFmpeg's names: matroska includes webm, and mov includes mp4 and m4a."""
+_ANY_METADATA: Final[dict[str, Any]] = {"metadata_errors": "ignore"} if int(av.__version__.split(".")[0]) < 19 else {}
+"""Without this, PyAV before 19 refuses a file whose tags are not UTF-8. Later ones lack the
+argument, and take such a file."""
 
 Samples: TypeAlias = npt.NDArray[np.float32]
 
@@ -57,7 +60,7 @@ class Recording:
     def _decode(self, content: bytes) -> Generator[Samples, None, None]:
         allowed = {"format_whitelist": FORMATS, "protocol_whitelist": "none"}
         try:
-            container = av.open(io.BytesIO(content), "r", container_options=allowed, metadata_errors="ignore")
+            container = av.open(io.BytesIO(content), "r", container_options=allowed, **_ANY_METADATA)
         except (av.FFmpegError, ValueError) as error:  # the second: it has sought before the start
             raise _refusal(
                 "is not audio in a supported format, or is truncated: use wav, mp3, m4a, ogg, flac, webm or mp4"

@@ -9,7 +9,11 @@ from idunno.models.kinds.interface import Kind
 from idunno.models.kinds.repositories import Choices, Conversion, Repository, Selection, config_of
 from idunno.models.signature import SPEECH
 
-REQUIREMENTS: Final = ("faster-whisper>=1.2.1,<1.3", "ctranslate2>=4.9,<5", "av>=18,<19")
+REQUIREMENTS: Final = (
+    "faster-whisper>=1.2.1,<1.3",  # load.py calls the steps below `transcribe`, which a minor release may change
+    "ctranslate2>=4.9",
+    "av>=18,<19",  # a node of 0.8.0 may load this model, and passes `av.open` an argument that 19 lacks
+)
 """The conversion has the same, so that it shares the model's environment."""
 TOKENIZER: Final = "tokenizer.json"
 TOKENIZER_PARTS: Final = ("vocab.json", "merges.txt", "added_tokens.json")

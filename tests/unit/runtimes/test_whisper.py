@@ -163,6 +163,14 @@ def test_joined_files_may_change_their_rate():
     assert len(samples) == pytest.approx(2 * RATE, rel=0.1)
 
 
+@pytest.mark.parametrize("suffix", ["wav", "flac", "webm"])
+def test_tags_need_not_be_utf_8(suffix):
+    content = recording(tone(1), suffix)
+    assert b"Lavf" in content  # the tag with the name of the writer
+    samples, notes = decoded(content.replace(b"Lavf", b"K\xf6ln"))
+    assert (samples.tolist(), notes) == (decoded(content)[0].tolist(), [])
+
+
 def test_a_truncated_file_is_decoded_with_a_warning():
     content = recording(tone(4), "flac")
     samples, notes = decoded(content[: len(content) // 2])
