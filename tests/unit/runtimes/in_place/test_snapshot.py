@@ -14,6 +14,8 @@ EDITS = {
     "new attribute": lambda one: setattr(one, "beta", 1),
     "deleted attribute": lambda one: delattr(one, "alpha"),
     "attribute by vars": lambda one: vars(one).update(alpha=2.5),
+    "new dict of attributes": lambda one: setattr(one, "__dict__", vars(one) | {"alpha": 2.5}),
+    "swapped attributes": lambda one: vars(one).update(alpha=one.last, last=one.alpha),
     "first item": lambda one: one.items.__setitem__(0, 7),
     "order of items": lambda one: one.items.reverse(),
     "list in a tuple": lambda one: one.pair[1].__setitem__(0, 7),
@@ -33,10 +35,18 @@ class Estimator:
         self.last = None
 
 
+def with_many_attributes():
+    """Too many for the values to stay inside the object."""
+    model = Estimator(Estimator())
+    for one in (model, model.inner):
+        vars(one).update({f"extra_{number}": number for number in range(40)})
+    return model
+
+
 def test_every_edit_is_found_and_nothing_else():
     for name, edit in EDITS.items():
         for is_inner in (False, True):
-            for model in (Estimator(Estimator()), copy.deepcopy(Estimator(Estimator()))):
+            for model in (Estimator(Estimator()), copy.deepcopy(Estimator(Estimator())), with_many_attributes()):
                 snapshot = Snapshot(model)
                 gc.collect(0)  # which stops tracking some containers
                 assert snapshot.is_current(model), name
