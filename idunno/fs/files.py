@@ -11,7 +11,6 @@ import errno
 import io
 import os
 import sys
-import warnings
 from bisect import bisect_right
 from copy import copy
 from itertools import accumulate
@@ -23,7 +22,7 @@ from fsspec.spec import AbstractBufferedFile
 from idunno.base.disk import Buffer
 from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX
 from idunno.fs.connection import Connection
-from idunno.fs.exception_in_with import left_by, why_lost
+from idunno.fs.exception_in_with import left_by, warn_user, why_lost
 from idunno.fs.listing import file_entry
 from idunno.fs.streams import Reader, Writer, joined
 from idunno.sdfs.client.upload import Source
@@ -49,7 +48,7 @@ class ReadFile(AbstractBufferedFile):  # type: ignore[misc]
         self._reader: Reader | None = None
         self._connection: Connection | None = None  # the reader's
         self._held_at, self._held = 0, memoryview(b"")
-        self._details = file_entry(info.name, info)
+        self.details = file_entry(info.name, info)
         # fsspec pickles `version`, so an unpickled copy stays at this version.
         super().__init__(fs, info.name, "rb", size=info.size, version=info.version, **buffering)
 
@@ -107,7 +106,7 @@ class WriteFile(AbstractBufferedFile):  # type: ignore[misc]
         self._connection: Connection | None = None  # the writer's
         self._failed: OSError | None = None
         self._process, self._opened_while = os.getpid(), left_by()
-        self._warned = self._dropped = False
+        self._warned = self._dropped = self._wrapper_dropped = False
         _written[id(self)] = self
         super().__init__(fs, path, mode, **buffering)
         self.loc = before.size if before is not None else 0
@@ -138,7 +137,8 @@ class WriteFile(AbstractBufferedFile):  # type: ignore[misc]
             self._connection.run(self.path, writer.discard())
 
     def close(self) -> None:
-        if sys.is_finalizing():  # Python throws a text file over this one away: too late to send
+        # Python closes a text file over this one when it throws that away, and the user never did.
+        if self._wrapper_dropped or sys.is_finalizing():
             self.drop()
         failure = left_by() if not self.closed else None
         if failure is None or failure == self._opened_while:
@@ -155,6 +155,11 @@ class WriteFile(AbstractBufferedFile):  # type: ignore[misc]
     def __del__(self) -> None:
         self.drop()
 
+    def _dealloc_warn(self, wrapper: object) -> None:
+        """Python's text and buffered files call this before they close this file because they were
+        dropped. Nothing public tells that from a user's `close`."""
+        self._wrapper_dropped = True
+
     def drop(self) -> None:
         """Discard a file that nobody closed, without waiting, and warn the user."""
         if self.closed:
@@ -168,8 +173,7 @@ class WriteFile(AbstractBufferedFile):  # type: ignore[misc]
         """Warn once of lost content. A fork's child loses nothing: the file is its parent's."""
         if not self._warned and self._process == os.getpid():
             self._warned = True
-            # Python hides a ResourceWarning. The warning names the line that dropped the file.
-            warnings.warn(f"{self.path}: {what}", RuntimeWarning, stacklevel=4)
+            warn_user(f"{self.path}: {what}")
 
     def _upload_chunk(self, final: bool = False) -> None:
         # `getvalue` shares the buffer's bytes without a copy. Unlike a view, they may outlive it.
@@ -187,18 +191,22 @@ class WriteFile(AbstractBufferedFile):  # type: ignore[misc]
         except BaseException as error:
             # This includes interrupts: nobody knows then whether the piece was taken, and a second
             # try could store it twice.
-            given_up = OSError(
-                errno.EIO, "writing this file was interrupted, and it was not stored: write it again", self.path
-            )
-            # Keep a copy: the traceback of the error itself refers to this file, which would then
-            # not be collected when it is dropped.
-            self._failed = copy(error) if isinstance(error, OSError) else given_up
-            if self._writer is not None and self._connection is not None:
-                self._connection.post(self._writer.give_up)
+            self.fail(error)
             raise
         if response is not None:
             self._writer = None
             self.version = response.version
+
+    def fail(self, error: BaseException) -> None:
+        """Give the file up, because a piece may be missing. Later writes and `close` raise."""
+        given_up = OSError(
+            errno.EIO, "writing this file was interrupted, and it was not stored: write it again", self.path
+        )
+        # Keep a copy: the traceback of the error itself refers to this file, which would then not
+        # be collected when it is dropped.
+        self._failed = copy(error) if isinstance(error, OSError) else given_up
+        if self._writer is not None and self._connection is not None:
+            self._connection.post(self._writer.give_up)
 
     def _check(self) -> None:
         """Raises the first error again.
@@ -240,8 +248,8 @@ def _warn_of_open_files() -> None:
 class TextFile(io.TextIOWrapper):
     """A text file over one of the files above.
 
-    Its `__exit__` is a Python function, unlike that of the C class. So exception_in_with.py finds
-    it on the call stack, and sees an exception that leaves the `with`.
+    Its `__exit__` is a Python function, unlike that of the C class. So exception_in_with.py also
+    sees a `with` that ends well while an outer one is being left by an exception.
     """
 
     def __exit__(self, *about: object) -> None:
@@ -263,8 +271,14 @@ class CompressedFile(io.BufferedIOBase):
         return True
 
     def write(self, data: Any) -> int:
-        self._compressor.write(data)
-        return memoryview(data).nbytes
+        size = memoryview(data).nbytes
+        try:
+            self._compressor.write(data)
+        except BaseException as error:
+            # A text file closes this one even if its last piece was interrupted.
+            self._file.fail(error)
+            raise
+        return size
 
     def flush(self) -> None:
         if not self._ended:

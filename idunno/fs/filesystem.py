@@ -31,14 +31,13 @@ from idunno.base.ids import check_file_name
 from idunno.client.connection.base import REQUEST_S, TRANSFER_S
 from idunno.client.files.transfer import Progress, several
 from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX
-from idunno.fs.cache_files import discard_half
+from idunno.fs.cache_files import put_for_cache
 from idunno.fs.connection import Connection, connection
 from idunno.fs.errors import ConflictError, os_error
 from idunno.fs.files import CompressedFile, ReadFile, TextFile, WriteFile
 from idunno.fs.listing import Info, below, directory_entry, file_entry, hidden, lookup
 from idunno.fs.patterns import LiteralNames
 from idunno.fs.streams import Reader
-from idunno.fs.transaction import EndingTransaction
 from idunno.sdfs.client.file_client import FileClient, source_of
 from idunno.sdfs.core.api import FileInfo
 
@@ -58,7 +57,6 @@ class IdunnoFileSystem(LiteralNames):
 
     protocol = "idunno"
     root_marker = ""
-    transaction_type = EndingTransaction
 
     def __init__(
         self,
@@ -300,11 +298,19 @@ class IdunnoFileSystem(LiteralNames):
         if os.path.isdir(lpath):
             return  # a directory comes with its files
         rpath = self._new_name(rpath)
-        if discard_half(rpath):
-            return
-        create = mode == "create"
+        put = partial(self._put_local, lpath, rpath, callback, options)
+        if not put_for_cache(os.fspath(lpath), rpath, put):
+            put(mode == "create")
+
+    def _put_local(
+        self, lpath: str | os.PathLike[str], rpath: str, callback: Callback, options: dict[str, Any], create: bool
+    ) -> None:
         if self._intrans:
-            super().put_file(lpath, rpath, callback=callback, mode=mode, **options)
+            # fsspec's own `put_file` would write over a file that is created before the commit.
+            with open(lpath, "rb") as source, self.open(rpath, "xb" if create else "wb", **options) as file:
+                callback.set_size(os.fstat(source.fileno()).st_size)
+                while piece := source.read(BLOCK_BYTES_MAX):
+                    callback.relative_update(file.write(piece))
             return
         found = self.connection()
         put = found.cluster.put(lpath, rpath, if_version=0 if create else None, progress=_progress(callback))
@@ -362,10 +368,8 @@ class IdunnoFileSystem(LiteralNames):
         self.copy(path1, path2, recursive=recursive, maxdepth=maxdepth, on_error="raise", planned=planned)
         if not planned and not recursive:
             raise IsADirectoryError(errno.EISDIR, "there are only directories: give recursive=True", str(path1))
+        self._check_move(path1, path2, planned)
         planned = [(source, target) for source, target in planned if source != target]
-        targets = {target for _, target in planned}
-        if both := next((source for source, _ in planned if source in targets), None):
-            raise OSError(errno.EINVAL, "this would be moved and written over at once: move it first", both)
         copied: dict[str, int] = {}
         for source, target in planned:
             info = self._stat(source)
@@ -377,6 +381,23 @@ class IdunnoFileSystem(LiteralNames):
                 f"{len(changed)} of the files copied were stored again meanwhile, and were kept",
                 min(changed),
             )
+
+    def _check_move(self, path1: str | list[str], path2: str | list[str], planned: list[tuple[str, str]]) -> None:
+        """Raises OSError (EINVAL) if the move would write over what it moves."""
+        sources = {source for source, target in planned if source != target}
+        both = next((target for _, target in planned if target in sources), None)
+        if both is None and not isinstance(path2, list):
+            place = self._strip_protocol(path2)
+            roots = self._strip_protocol(path1 if isinstance(path1, list) else [path1])
+            is_below = any(place.startswith(f"{root}/") for root in roots)
+            if is_below and any(source.startswith(f"{place}/") for source, _ in planned):
+                both = place
+        if both is not None:
+            raise OSError(errno.EINVAL, "this would be moved and written over at once: move it first", both)
+        source_of_target: dict[str, str] = {}
+        for source, target in planned:
+            if (other := source_of_target.setdefault(target, source)) != source:
+                raise OSError(errno.EINVAL, f"both {other} and {source} would get this name: rename one", target)
 
     def touch(self, path: str, truncate: bool = True, **_: Any) -> None:
         """Store an empty new version; with truncate=False only when there is no such file."""

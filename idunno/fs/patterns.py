@@ -27,10 +27,11 @@ class LiteralNames(AbstractFileSystem):  # type: ignore[misc]
         recursive: bool = False,
         maxdepth: int | None = None,
         assume_literal: bool = False,
+        withdirs: bool = True,
         **options: Any,
     ) -> list[str]:
         """The names that a path, or a list of them, stands for. `recursive` adds all that lies
-        below."""
+        below, and without `withdirs` only files are found."""
         if maxdepth is not None and maxdepth < 1:
             raise ValueError("maxdepth must be at least 1")
         deeper = None if maxdepth is None else maxdepth - 1
@@ -38,15 +39,15 @@ class LiteralNames(AbstractFileSystem):  # type: ignore[misc]
         for name in [path] if isinstance(path, (str, os.PathLike)) else path:
             name = self._strip_protocol(name)
             if not assume_literal and glob.has_magic(name) and not self.exists(name):
-                matches = self.glob(name, maxdepth=maxdepth, **options)
-                found.update(matches)
+                matches = self.glob(name, maxdepth=maxdepth, detail=True, **options)
+                found.update(match for match, entry in matches.items() if withdirs or entry["type"] == "file")
                 if recursive and deeper != 0:
                     for match in matches:
-                        found.update(self.find(match, maxdepth=deeper, withdirs=True))
+                        found.update(self.find(match, maxdepth=deeper, withdirs=withdirs))
                 continue
             if recursive:
-                found.update(self.find(name, maxdepth=maxdepth, withdirs=True))
-            if name not in found and (not recursive or self.exists(name)):
+                found.update(self.find(name, maxdepth=maxdepth, withdirs=withdirs))
+            if name not in found and (not recursive or (self.exists(name) if withdirs else self.isfile(name))):
                 found.add(name)
         if not found:
             raise FileNotFoundError(errno.ENOENT, "no file and no directory of that name in the cluster", str(path))

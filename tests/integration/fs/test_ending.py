@@ -1,15 +1,9 @@
 # The end of a program, or of one thread of it, while files are open.
 from __future__ import annotations
 
-import sys
-
 import pytest
 
 from tests.support.programs import said_by
-
-late_threads = pytest.mark.skipif(
-    (3, 12) <= sys.version_info < (3, 12, 2), reason="these two Pythons start no thread after the main one has ended"
-)
 
 
 @pytest.mark.slow
@@ -24,7 +18,29 @@ def test_a_program_ends_that_has_left_a_file_open_and_says_what_is_lost(opening:
 
 
 @pytest.mark.slow
-@late_threads
+@pytest.mark.parametrize(
+    "opening",
+    [
+        "fsspec.open('idunno://log', 'wb')",
+        "fsspec.open('idunno://log', 'wb', compression='gzip')",
+        "fsspec.open('simplecache::idunno://log', 'wb')",
+    ],
+)
+def test_a_program_that_is_interrupted_inside_a_with_stores_nothing(opening: str) -> None:
+    program = f"""
+import signal
+signal.signal(signal.SIGINT, signal.default_int_handler)
+atexit.register(lambda: print("stored:", list(fake.world.files)))
+with {opening} as log:
+    log.write(b"first line")
+    signal.raise_signal(signal.SIGINT)
+"""
+    said = said_by(program)
+    assert "RuntimeWarning: log: not stored, because KeyboardInterrupt()" in said[0]
+    assert said[-1] == "stored: []"
+
+
+@pytest.mark.slow
 def test_a_file_may_be_closed_at_the_very_end() -> None:
     program = """
 def last():
@@ -47,7 +63,6 @@ def save():
 
 
 @pytest.mark.slow
-@late_threads
 @pytest.mark.parametrize("start", ["ThreadPoolExecutor().submit(save)", "threading.Thread(target=save).start()"])
 def test_a_thread_goes_on_writing_after_the_main_one_has_ended(start: str) -> None:
     assert said_by(SAVE + start) == ["20000000"]

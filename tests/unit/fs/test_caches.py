@@ -52,6 +52,67 @@ def test_half_a_file_in_a_cache_replaces_nothing(
     assert fs.cat_file("a") == b"ha"
 
 
+def cached(cache: str, directory: Path) -> Any:
+    return fsspec.core.url_to_fs(f"{cache}::idunno://a", **options(cache, directory))[0]
+
+
+@CACHES
+@pytest.mark.parametrize(("mode", "half"), [("wb", b"ha"), ("w", "ha"), ("ab", b"ha"), ("a", "ha")])
+def test_half_a_file_that_the_cache_itself_has_opened_replaces_nothing(
+    fs: IdunnoFileSystem, tmp_path: Path, cache: str, mode: str, half: bytes | str
+) -> None:
+    def write() -> None:
+        with cached(cache, tmp_path).open("a", mode) as file:
+            file.write(half)
+            raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt), pytest.warns(RuntimeWarning, match="^a: not stored") as said:
+        write()
+    assert [warning.filename for warning in said] == [__file__]
+    assert fs.cat_file("a") == cached(cache, tmp_path).cat_file("a") == GOOD
+
+
+@CACHES
+def test_several_files_in_a_cache_are_stored_once_and_only_whole(fake: FakeCluster, tmp_path: Path, cache: str) -> None:
+    def write(*, fail: bool) -> None:
+        with fsspec.open_files(f"{cache}::idunno://part*", "wb", num=2, **options(cache, tmp_path)) as files:
+            for file in files:
+                file.write(b"all")
+            if fail:
+                raise KeyError
+
+    with pytest.raises(KeyError):
+        write(fail=True)
+    assert list(fake.world.files) == ["a"]
+    write(fail=False)
+    assert [stored.content for name in ("part0", "part1") for stored in fake.world.files[name]] == [b"all", b"all"]
+
+
+@CACHES
+def test_creating_through_a_cache_replaces_nothing(fs: IdunnoFileSystem, tmp_path: Path, cache: str) -> None:
+    def create(name: str) -> None:
+        with fsspec.open(f"{cache}::idunno://{name}", "xb", **options(cache, tmp_path)) as file:
+            file.write(b"mine")
+
+    with pytest.raises(FileExistsError):
+        create("a")
+    assert fs.cat_file("a") == cached(cache, tmp_path).cat_file("a") == GOOD
+    create("b")
+    assert fs.cat_file("b") == b"mine"
+
+
+def test_the_transaction_of_a_cache_stores_only_closed_files(fs: IdunnoFileSystem, tmp_path: Path) -> None:
+    cache = cached("simplecache", tmp_path)
+    with pytest.raises(ValueError, match="a: still open"), cache.transaction:
+        cache.open("a", "wb").write(b"ha")
+    with pytest.raises(FileExistsError), cache.transaction, cache.open("a", "xb") as file:
+        file.write(b"mine")
+    assert fs.cat_file("a") == GOOD
+    with cache.transaction:
+        cache.pipe_file("a", b"new")
+    assert fs.cat_file("a") == b"new"
+
+
 def test_what_is_put_while_an_exception_is_on_its_way_is_stored(fs: IdunnoFileSystem, tmp_path: Path) -> None:
     class Reporting:
         def __enter__(self) -> None: ...

@@ -40,6 +40,36 @@ def test_a_directory_moved_below_itself_keeps_its_files(fake: FakeCluster, fs: I
     assert names(fake) == ["d/sub/x", "d/x"]
 
 
+@pytest.mark.parametrize(("source", "place"), [("d", "d/sub/"), ("d/", "d/sub"), (["d"], "idunno://d/sub")])
+def test_a_directory_is_not_moved_into_one_of_its_own(
+    fake: FakeCluster, fs: IdunnoFileSystem, source: str | list[str], place: str
+) -> None:
+    for name in ("d/x", "d/sub/y"):
+        fake.world.put(name, b"1")
+    with pytest.raises(OSError, match="written over at once"):
+        fs.mv(source, place, recursive=True)
+    assert names(fake) == ["d/sub/y", "d/x"]
+
+
+def test_what_is_moved_to_a_directory_goes_into_it(fake: FakeCluster, fs: IdunnoFileSystem) -> None:
+    for name in ("a", "d/x", "e/x", "e/deep/y"):
+        fake.world.put(name, name.encode())
+    fs.mv("a", "e")
+    fs.mv("d", "e", recursive=True)
+    fs.mv("e/deep/y", "e/")
+    assert fs.cat("e", recursive=True) == {"e/a": b"a", "e/d/x": b"d/x", "e/x": b"e/x", "e/y": b"e/deep/y"}
+    assert fs.cat("e/[dy]", recursive=True) == {"e/d/x": b"d/x", "e/y": b"e/deep/y"}
+
+
+@pytest.mark.parametrize("place", ["c/", "b/"])
+def test_two_files_are_not_moved_to_one_name(fake: FakeCluster, fs: IdunnoFileSystem, place: str) -> None:
+    for name in ("a/x", "b/x"):
+        fake.world.put(name, name.encode())
+    with pytest.raises(OSError, match="both a/x and b/x would get this name"):
+        fs.mv(["a/x", "b/x"], place)
+    assert fs.cat(names(fake)) == {"a/x": b"a/x", "b/x": b"b/x"}
+
+
 def test_only_what_was_copied_is_deleted(
     fake: FakeCluster, fs: IdunnoFileSystem, monkeypatch: pytest.MonkeyPatch
 ) -> None:

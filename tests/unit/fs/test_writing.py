@@ -262,6 +262,20 @@ def test_after_a_transaction_that_failed_files_are_stored_again(fake: FakeCluste
     assert list(fake.world.files) == ["d"]
 
 
+def test_a_file_that_a_transaction_creates_replaces_nothing(
+    fake: FakeCluster, fs: IdunnoFileSystem, tmp_path: Path
+) -> None:
+    def create() -> None:
+        with fs.transaction:
+            fs.put_file(tmp_path / "local", "a", mode="create")
+            fake.world.put("a", b"theirs")
+
+    (tmp_path / "local").write_bytes(b"mine")
+    with pytest.raises(FileExistsError):
+        create()
+    assert contents(fake, "a") == [b"theirs"]
+
+
 @pytest.mark.parametrize("name", ["a//b", "a/../b", "x" * 513, "a\nb", ".idunno/jobs/j/input"])
 def test_what_cannot_name_a_file_is_refused_at_once(fake: FakeCluster, fs: IdunnoFileSystem, name: str) -> None:
     fake.world.put("good", b"")
