@@ -14,6 +14,7 @@ from urllib.parse import quote
 from idunno.base.errors import InvalidArgument
 from idunno.base.installing.certificates import system_ca_file
 from idunno.client.fetching.start import CERTIFICATE_VARIABLES
+from idunno.client.hub.timeouts import capped_timeouts
 from idunno.models.fetched.warm import WarmRequest
 from idunno.models.hosted.downloads import ONLINE_VARIABLES
 from idunno.models.known.credentials import is_credential
@@ -63,7 +64,7 @@ def start_variables(
     in_file = {name: value for name, value in in_file.items() if name in access.env_file}
     in_file.update(of_compose or {})
     named = {name: environment[name] for name in access.secrets if name in environment}
-    values = {**of_user, **spec.variables, **in_file, **named, **ONLINE_VARIABLES}
+    values = {**of_user, **capped_timeouts(of_user), **spec.variables, **in_file, **named, **ONLINE_VARIABLES}
 
     credentials = [*named.values(), *(value for name, value in in_file.items() if is_credential(name, value))]
     credentials += [value for request in requests for value in request.credentials()]

@@ -12,7 +12,7 @@ from typing import Final
 from urllib.parse import quote
 
 import msgspec
-from huggingface_hub import constants
+from huggingface_hub import constants, errors, get_cached_repo_tree
 
 from idunno.client.hub.sources import COMMIT
 
@@ -26,18 +26,9 @@ class Listing(msgspec.Struct, frozen=True):
     task: str = ""
 
 
-class _File(msgspec.Struct):
-    size: int
-
-
-class _Tree(msgspec.Struct):
-    """The listing that newer releases of `hf download` leave."""
-
-    files: dict[str, _File]
-
-
 class Cache:
     def __init__(self, repository: str) -> None:
+        self._repository = repository
         self.folder = Path(constants.HF_HUB_CACHE, f"models--{repository.replace('/', '--')}")
 
     def snapshot(self, commit: str) -> Path:
@@ -67,23 +58,15 @@ class Cache:
         return revision if COMMIT.fullmatch(revision) and self.snapshot(revision).is_dir() else ""
 
     def tree(self, commit: str) -> Listing | None:
-        with suppress(OSError, msgspec.MsgspecError):  # then the hub is needed
-            tree = msgspec.json.decode((self.folder / "trees" / f"{commit}.json").read_bytes(), type=_Tree)
-            return Listing(commit, {name: file.size for name, file in tree.files.items()})
-        return None
+        """The listing that `hf download` has left."""
+        try:
+            files = get_cached_repo_tree(self._repository, revision=commit)
+        except errors.CachedRepoTreeNotFoundError:
+            return None
+        return Listing(commit, {file.path: file.size for file in files})
 
     def free_bytes(self) -> int:
         return shutil.disk_usage(next(path for path in (self.folder, *self.folder.parents) if path.exists())).free
-
-    def partial_bytes(self, since_s: float) -> int:
-        """Of the downloads that were written to after that time. Only newer releases of the library
-        report progress themselves."""
-        total = 0
-        for path in self.folder.glob("blobs/*.incomplete"):
-            with suppress(FileNotFoundError):  # it has just been completed
-                status = path.stat()
-                total += min(status.st_size, status.st_blocks * 512) if status.st_mtime >= since_s else 0
-        return total
 
     def _path_of(self, revision: str) -> Path:
         return self.folder / LISTINGS / f"{quote(revision, safe='')}.json"

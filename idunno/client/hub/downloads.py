@@ -20,6 +20,7 @@ from idunno.base.ids import without_login
 from idunno.base.tasks import RUN_MODULE, kill_process, start_process
 from idunno.client.hub.messages import Failed, Fetched, Note, Progress, Report, Request
 from idunno.client.hub.sources import Source
+from idunno.client.hub.timeouts import capped_timeouts, check_timeouts
 from idunno.models.kinds import FoundModel, assemble, kind
 from idunno.models.kinds.files import model_file
 from idunno.models.kinds.repositories import Choices
@@ -61,12 +62,18 @@ async def pin(source: Source, choices: Choices, stall_s: float, told: Callable[[
 async def _run(
     request: Request, stall_s: float, told: Callable[[str], None], progress: Callable[[int, int], None] | None
 ) -> Fetched:
+    check_timeouts(os.environ)
     process = await start_process(
         *RUN_MODULE,
         "idunno.client.hub.process",
         msgspec.json.encode(request).decode(),
         stderr=asyncio.subprocess.STDOUT,
-        env={**without_login(), **VARIABLES, "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))},
+        env={
+            **without_login(),
+            **VARIABLES,
+            **capped_timeouts(os.environ),
+            "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path)),
+        },
         limit=LINE_BYTES_MAX,
     )
     assert process.stdin is not None

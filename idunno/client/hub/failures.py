@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from huggingface_hub import constants, errors, get_token
+from huggingface_hub import constants, errors, get_token, is_offline_mode
 
 from idunno.base.errors import Exhausted, IdunnoError, NotFound, PermissionDenied, Unavailable
 from idunno.client.hub.sources import Source
@@ -20,7 +20,7 @@ def explained(source: Source) -> Iterator[None]:
     """Around a call of the library. Unavailable and Exhausted mean that the cache may stand in."""
     try:
         yield
-    except Exception as error:  # each major release has another HTTP client, with errors of its own
+    except Exception as error:  # the library lets the errors of its HTTP client and of Xet through
         raise _explained(error, source) from error
 
 
@@ -52,7 +52,7 @@ def _explained(error: BaseException, source: Source) -> IdunnoError:
         return Exhausted(
             f"{constants.HF_HUB_CACHE} cannot be written ({error.strerror}): set HF_HOME to another folder"
         )
-    if constants.HF_HUB_OFFLINE:
+    if is_offline_mode():
         return Unavailable("HF_HUB_OFFLINE is set")
     why = f"status {status}" if status else f"{type(error).__name__}: {error}"
     return Unavailable(f"the hub at {constants.ENDPOINT} cannot be reached ({why[:400]})")

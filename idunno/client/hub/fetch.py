@@ -6,13 +6,13 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import huggingface_hub as hub
+from huggingface_hub.utils.tqdm import tqdm
 
 from idunno.base.errors import Exhausted, InvalidArgument, Unavailable
 from idunno.base.ids import check_file_name
@@ -43,13 +43,13 @@ def fetch(request: Request, report: Callable[[Report], None]) -> Fetched:
     sizes = {name: size for name, size in listing.sizes.items() if _is_plain(name) and is_listed(name)}
     snapshot = cache.snapshot(listing.commit)
 
-    def get(name: str) -> Path:
+    def get(name: str, bar: type[tqdm] | None = None) -> Path:
         if not (snapshot / name).is_file():
             try:
                 if unreachable is not None:
                     raise unreachable
                 with explained(source):
-                    hub.hf_hub_download(source.repository, name, revision=listing.commit)
+                    hub.hf_hub_download(source.repository, name, revision=listing.commit, tqdm_class=bar)
             except (Unavailable, Exhausted) as error:
                 raise type(error)(f"{name} of {source} is not in the cache, and {error}") from None
         if (size := (snapshot / name).stat().st_size) != sizes[name]:
@@ -90,7 +90,7 @@ def fetch(request: Request, report: Callable[[Report], None]) -> Fetched:
 def _listing(source: Source, revision: str, cache: Cache) -> Listing:
     if COMMIT.fullmatch(revision) and (known := cache.listing(revision)) is not None:
         return known
-    if hub.constants.HF_HUB_OFFLINE:
+    if hub.is_offline_mode():
         raise Unavailable("HF_HUB_OFFLINE is set")
     with explained(source):
         info = hub.HfApi().model_info(source.repository, revision=source.revision or None, timeout=ASK_S)
@@ -105,7 +105,7 @@ def _listing(source: Source, revision: str, cache: Cache) -> Listing:
         raise InvalidArgument(
             f"{source} has more than {LISTED_MAX:,} files: download the model's, and deploy the folder"
         )
-    sizes = {entry.path: int(entry.size) for entry in entries if hasattr(entry, "size")}
+    sizes = {entry.path: int(entry.size) for entry in entries if isinstance(entry, hub.RepoFile)}
     return Listing(commit, sizes, info.pipeline_tag or "")
 
 
@@ -129,20 +129,41 @@ def _is_plain(name: str) -> bool:
 
 
 def _download(
-    source: Source, sizes: Mapping[str, int], cache: Cache, get: Callable[[str], Path], report: Callable[[Report], None]
+    source: Source,
+    sizes: Mapping[str, int],
+    cache: Cache,
+    get: Callable[[str, type[tqdm]], Path],
+    report: Callable[[Report], None],
 ) -> None:
-    total, done, began_s = sum(sizes.values()), 0, time.time() - 1  # the times of files are coarse
+    total, arrived = sum(sizes.values()), dict.fromkeys(sizes, 0)
     if total > (free := cache.free_bytes()):
         raise Exhausted(
             f"{source} needs {size_text(total)} in {cache.folder.parent}, which has {size_text(free)} free: make room, or "
             "set HF_HOME to another folder"
         )
     report(Note(f"downloading {size_text(total)} of {source}"))
-    with _reporting(lambda: Progress(min(total, done + cache.partial_bytes(began_s)), total), report):
+    with _reporting(lambda: Progress(min(total, sum(arrived.values())), total), report):
         for name, size in sizes.items():
-            get(name)
-            done += size
+            get(name, _counting(arrived, name))
+            arrived[name] = size
     report(Progress(total, total))
+
+
+def _counting(arrived: dict[str, int], name: str) -> type[tqdm]:
+    """A class of progress bars that count the bytes of one file in `arrived`.
+
+    Xet has one bar for the bytes that it has received and one for those that it has written. The
+    one that is ahead counts.
+    """
+
+    class Bar(tqdm):
+        counted = 0
+
+        def update(self, n: Any = 1) -> None:
+            self.counted += int(n)
+            arrived[name] = max(arrived[name], self.counted)
+
+    return Bar
 
 
 @contextmanager

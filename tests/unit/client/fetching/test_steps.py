@@ -151,6 +151,12 @@ def test_the_hubs_library_keeps_each_blob_in_its_models_folder():
     subprocess.run([sys.executable, "-c", code], env=variables.values, check=True)
 
 
+def test_a_start_gets_only_timeouts_that_the_hubs_library_can_wait_for():
+    spec = run_spec("web", RunFiles.among([]), RecordedFlags(Access()), ModelConfig())
+    values = start_variables(spec, None, {"HF_HUB_ETAG_TIMEOUT": "1500000000", "HF_HUB_DOWNLOAD_TIMEOUT": "300"}).values
+    assert (values["HF_HUB_ETAG_TIMEOUT"], values["HF_HUB_DOWNLOAD_TIMEOUT"]) == ("2147483", "300")
+
+
 async def test_a_response_may_state_its_length_twice():
     source = asyncio.StreamReader()
     source.feed_data(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nContent-Length: 2\r\n\r\nab")

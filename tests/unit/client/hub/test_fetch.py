@@ -2,12 +2,11 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 import sys
 
 import pytest
-from huggingface_hub import HfApi, constants, file_download
+from huggingface_hub import HfApi, constants, hf_hub_download, hf_hub_url, snapshot_download, try_to_load_from_cache
 
 from idunno.base.errors import Exhausted, InvalidArgument, NotFound, PermissionDenied, Unavailable
 from idunno.client.hub import downloads
@@ -53,12 +52,13 @@ def hub(tmp_path, monkeypatch):
         settings |= {
             "HF_TOKEN_PATH": str(tmp_path / "token"),
             "HF_HUB_OFFLINE": False,
+            "HF_HUB_ETAG_TIMEOUT": constants.DEFAULT_ETAG_TIMEOUT,
+            "HF_HUB_DOWNLOAD_TIMEOUT": constants.DEFAULT_DOWNLOAD_TIMEOUT,
             "HF_HUB_DISABLE_TELEMETRY": True,
         }
         for name, value in settings.items():
             monkeypatch.setattr(constants, name, value)
-        monkeypatch.setattr(file_download, "HUGGINGFACE_CO_URL_TEMPLATE", template, raising=False)  # below 1.0
-        assert file_download.hf_hub_url("org/toy", "file").startswith(hub.url)
+        assert hf_hub_url("org/toy", "file").startswith(hub.url)
         assert HfApi().endpoint == hub.url
         yield hub
     sys.modules.pop("toy_kind", None)
@@ -73,7 +73,7 @@ def test_only_selected_files_are_downloaded_and_only_once(hub):
     fetched = get("hf:org/toy")
     assert (fetched.commit, fetched.kind, fetched.selection.settings) == (commit, "toy", {"task": "playing"})
     assert fetched.paths.keys() == hub.asked_for() == NEEDED
-    in_cache = file_download.try_to_load_from_cache("org/toy", "model.safetensors", revision=commit)
+    in_cache = try_to_load_from_cache("org/toy", "model.safetensors", revision=commit)
     assert fetched.paths["model.safetensors"] == in_cache
     hub.requests.clear()
     assert get(f"hf:org/toy@{commit}") == fetched
@@ -163,12 +163,14 @@ def test_the_cache_stands_in_for_the_hub(hub, monkeypatch, trouble, error, why):
 
 def test_files_that_another_program_has_cached_are_used_offline_only_with_their_listing(hub):
     commit = hub.commit("org/toy", TOY)
-    sizes = {name: os.stat(file_download.hf_hub_download("org/toy", name)).st_size for name in NEEDED}
+    for name in NEEDED:
+        hf_hub_download("org/toy", name)
     hub.status = 503
     with pytest.raises(Unavailable, match=f"to use them as they are, deploy .*snapshots/{commit}"):
         get("hf:org/toy")
-    tree = {"files": {name: {"size": size} for name, size in sizes.items()}}
-    write(Cache("org/toy").folder, {f"trees/{commit}.json": json.dumps(tree)})
+    hub.status = 0
+    snapshot_download("org/toy", allow_patterns=list(NEEDED))
+    hub.status = 503
     assert get("hf:org/toy").paths.keys() == NEEDED
 
 
@@ -182,6 +184,23 @@ def test_a_full_disk_and_a_truncated_file_in_the_cache_are_noticed(hub, monkeypa
     os.truncate(get("hf:org/toy").paths["model.safetensors"], 3)
     with pytest.raises(InvalidArgument, match=r"has 3 bytes, but .* has 7: delete it"):
         get("hf:org/toy")
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+async def test_timeouts_that_are_too_long_for_the_library_do_not_stop_a_download(hub, monkeypatch):
+    commit = hub.commit("org/toy", TOY)
+    monkeypatch.setenv("HF_HUB_ETAG_TIMEOUT", "1500000000")
+    monkeypatch.setenv("HF_HUB_DOWNLOAD_TIMEOUT", "9" * 30)
+    assert (await downloads.pin(source_of("hf:org/toy"), Choices(), 60, print)).revision == commit
+    assert hub.asked_for() == {"config.json"}
+
+
+@pytest.mark.parametrize("value", ["", "1.5", "-1", "never"])
+async def test_a_timeout_that_is_no_number_of_seconds_is_named(hub, monkeypatch, value):
+    monkeypatch.setenv("HF_HUB_ETAG_TIMEOUT", value)
+    with pytest.raises(InvalidArgument, match=f"HF_HUB_ETAG_TIMEOUT is '{value}': set it to a whole number"):
+        await downloads.pin(source_of("hf:org/toy"), Choices(), 60, print)
 
 
 def test_secrets_are_taken_out_of_messages():
