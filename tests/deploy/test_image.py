@@ -1,7 +1,7 @@
 # deploy/Containerfile, built by buildah and run by runc, without a network and with a memory limit.
 #
-# No registry is asked: the base is Debian with Python 3.13, as in python:3.13-slim, but made by
-# debootstrap. It is kept in .venv-deploy.
+# No registry is asked: the base is Debian 13 with Python 3.14, as python:3.14-slim is, but made by
+# debootstrap and with conda-forge's Python. It is kept in .venv-deploy.
 from __future__ import annotations
 
 import json
@@ -18,10 +18,11 @@ import yaml
 from idunno.node.directory.identity import load_identity
 from tests.cluster.harness import TOP, until
 from tests.deploy.programs import DEPLOY, need_root, run
+from tests.deploy.python import PREFIX, PROGRAM, VERSION, node_python
 
 KEPT = TOP / ".venv-deploy" / "images"
 BUILDAH = ["buildah", "--root", KEPT / "root", "--runroot", KEPT / "run"]
-BASE, IMAGE = "localhost/base", "localhost/idunno"
+BASE, IMAGE = f"localhost/base:{VERSION}", "localhost/idunno"
 BUILD_S = 1800
 MEMORY_MIB = 1536
 
@@ -57,9 +58,10 @@ def make_base():
     root = KEPT / "debian"
     if not (root / "etc/os-release").exists() or (root / "debootstrap").exists():
         shutil.rmtree(root, ignore_errors=True)
-        packages = "--include=python3-venv,ca-certificates,tzdata,netbase"
+        packages = "--include=ca-certificates,tzdata,netbase"
         run("debootstrap", "--variant=minbase", packages, "trixie", root, timeout_s=BUILD_S)
-    run("chroot", root, "/usr/bin/python3", "-m", "venv", "/opt/python")
+    run("cp", "--archive", "--no-target-directory", node_python(), f"{root}{PREFIX}")
+    run("chroot", root, PROGRAM, "-m", "venv", "/opt/python")
     variables = ["--env", "PATH=/opt/python/bin:/usr/local/bin:/usr/sbin:/usr/bin"]
     if trusted := ssl.get_default_verify_paths().cafile:  # a proxy may have a certificate of its own
         shutil.copy(trusted, root / "etc/ssl/host.pem")
@@ -118,8 +120,8 @@ class Container:
 
 @pytest.fixture(scope="module")
 def container(tmp_path_factory):
-    need_root("run debootstrap and runc", "buildah", "runc", "debootstrap")
-    if BASE not in buildah("images", "--format", "{{.Name}}").split():
+    need_root("run debootstrap and runc", "buildah", "runc", "debootstrap", "micromamba")
+    if BASE not in buildah("images", "--format", "{{.Name}}:{{.Tag}}").split():
         make_base()
     flags = ["--isolation", "chroot", "--layers", "--pull-never", "--from", BASE]
     buildah("build", *flags, "-f", DEPLOY / "Containerfile", "-t", IMAGE, TOP)
@@ -132,6 +134,10 @@ def container(tmp_path_factory):
         if made.node is not None and made.node.poll() is None:
             made.stop(signal.SIGKILL)
         buildah("rm", made.name)
+
+
+def test_the_real_base_has_the_python_of_the_stand_in():
+    assert f"\nFROM docker.io/library/python:{VERSION}-slim AS base\n" in (DEPLOY / "Containerfile").read_text()
 
 
 def test_the_image_has_the_extras_of_a_node(container):
