@@ -35,12 +35,13 @@ class _Trees(msgspec.Struct):
     trees: list[msgspec.Raw]
     """Decoded one at a time, because lists of numbers are large."""
     tree_info: list[int]
+    weight_drop: list[float] = []  # of DART, from 3.4 on
 
 
 class _Booster(msgspec.Struct):
     model: _Trees | None = None
-    gbtree: _Booster | None = None  # of DART
-    weight_drop: list[float] = []
+    gbtree: _Booster | None = None  # of DART, before 3.3
+    weight_drop: list[float] = []  # of DART, before 3.4
 
 
 class _Learner(msgspec.Struct):
@@ -53,7 +54,8 @@ class _Document(msgspec.Struct):
 
 def groups_of(document: bytes | bytearray, in_place_from: Array | None = None) -> list[list[Tree]]:
     """The trees for each score. `in_place_from`: the initial margins, for a model that predicts in
-    place. DART then adds each leaf to them, and subtracts them again. Raises UnusableTrees."""
+    place. Before 3.3, DART then adds each leaf to them, and subtracts them again. Raises
+    UnusableTrees."""
     with reading():
         document = document.replace(b"NaN", b"0")  # the threshold of a split by category, in older releases
         booster = msgspec.json.decode(document, type=_Document).learner.gradient_booster
@@ -61,11 +63,12 @@ def groups_of(document: bytes | bytearray, in_place_from: Array | None = None) -
         if stored is None:
             raise UnusableTrees("it has no trees")
         groups: dict[int, list[Tree]] = {}
+        weights = booster.weight_drop or stored.weight_drop
         for number, (raw, score) in enumerate(zip(stored.trees, stored.tree_info, strict=True)):
             tree = _tree(msgspec.json.decode(raw, type=_Tree))
-            if booster.weight_drop:
-                start = np.float32(0 if in_place_from is None else in_place_from[score])
-                tree = replace(tree, value=(start + tree.value - start) * np.float32(booster.weight_drop[number]))
+            if weights:
+                start = np.float32(0 if in_place_from is None or booster.gbtree is None else in_place_from[score])
+                tree = replace(tree, value=(start + tree.value - start) * np.float32(weights[number]))
             groups.setdefault(score, []).append(tree)
         return [groups[score] for score in range(len(groups))]
 

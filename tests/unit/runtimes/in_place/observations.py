@@ -86,7 +86,8 @@ def observed(action, on_warning="always") -> dict:
     """The outcome, and the warnings of all threads."""
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter(on_warning)
-        warnings.filterwarnings("ignore", ".*Empty dataset")  # XGBoost says it once in a process
+        # XGBoost says each of these once in a process.
+        warnings.filterwarnings("ignore", ".*(Empty dataset|`booster=dart` is deprecated)")
         seen = outcome(action)
     return seen | {"warnings": sorted((one.category.__name__, _VOLATILE.sub("", str(one.message))) for one in caught)}
 

@@ -53,6 +53,7 @@ CASES = [
     ("XGBRegressor", "value", {"missing": 0.0}),
     *(("XGBClassifier", target, {}) for target in ("two", "many", "labels")),
     *(("XGBClassifier", target, {"booster": "dart", "rate_drop": 0.3}) for target in ("two", "many")),
+    ("XGBClassifier", "two", {"rate_drop": 0.3}),  # from 3.3 on, this alone selects DART
     ("XGBClassifier", "many", {"objective": "multi:softmax", "num_parallel_tree": 2}),
     ("XGBClassifier", "many", {"multi_strategy": "multi_output_tree", **NUMBERS_ONLY}),
     ("XGBRFClassifier", "two", {}),
