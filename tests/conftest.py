@@ -35,7 +35,7 @@ os.environ.update(OMP_WAIT_POLICY="passive", OPENBLAS_NUM_THREADS="1")
 skip_at_missing_libraries()
 
 # They build images, disks, networks and environments, so they run only when named.
-collect_ignore = ["containers", "deploy", "links", "machines", "releases"]
+collect_ignore = ["containers", "deploy", "links", "machines", "pythons", "releases"]
 
 CLOCKS = {"real_time": "asyncio", "virtual_time": "virtual"}
 """The loop of each mark."""

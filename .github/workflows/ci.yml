@@ -18,19 +18,31 @@ jobs:
   tests:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.14"]
     steps:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
-      - run: python -m venv .venv # or the scripts would take the machine's newest Python
+          python-version-file: .python-version
       - run: scripts/test # .ci/run needs root, and namespaces that a runner restricts
+
+  pythons:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: |
+            3.11
+            3.15
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+      - run: scripts/test --pythons
 
   wheel:
     strategy:
@@ -45,7 +57,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       - run: scripts/wheel
       - name: Check that the tag names this version
         if: github.ref_type == 'tag'

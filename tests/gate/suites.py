@@ -91,6 +91,19 @@ CONTAINERS = Suite(
 CORE_OF_CONTAINERS = replace(
     CONTAINERS, steps=(Step("containers", f"{_IN_CONTAINERS} {BY_FILE} {CLUSTERS_AT_ONCE} -m core"),)
 )
+_ON_NEWEST = f".venv-pythons/3.15/bin/{PYTEST}"
+_MAKE_NODES = ("commands/test_local_nodes", "commands/test_recovery", "commands/test_service", "test_service_advice")
+_OF_THE_CLIENT = "tests/unit/cli tests/unit/client " + " ".join(
+    f"--ignore=tests/unit/cli/{name}.py" for name in _MAKE_NODES
+)
+PYTHONS = Suite(
+    (
+        Step("the client on 3.15", f"{_ON_NEWEST} --tier fast {_OF_THE_CLIENT}", in_background=True),
+        Step("fsspec on 3.15", f"{_ON_NEWEST} tests/unit/fs tests/integration/fs", in_background=True),
+        Step("other Pythons", f"{PYTEST} tests/pythons"),
+    ),
+    "scripts/tools/pythons",
+)
 RELEASES = Suite((Step("releases of libraries", "python -m pytest tests/releases"),))
 SKLEARN = Suite(
     (Step("scikit-learn", "python -m tests.unit.runtimes.in_place.sklearn_suite"),),
@@ -140,12 +153,13 @@ OPTIONS = {
     "--fast": Option("without simulated worlds, real clusters and slow tests", (FAST,)),
     "--full": Option("also the slow tests, all worlds and clusters, the browser and the connectors", (FULL,)),
     "--ci": Option(
-        "what .ci/run runs: --full without its lengthy tests, and the core of --containers. A skipped test fails",
+        "what .ci/run runs: --full without its lengthy tests, --pythons, and the core of --containers. A skipped test fails",
         # Podman is installed last, so on a new machine the others show that they do not need it.
-        (selecting("not lengthy and not stores", FULL_WITH_SERVERS), CORE_OF_CONTAINERS),
+        (selecting("not lengthy and not stores", FULL_WITH_SERVERS), PYTHONS, CORE_OF_CONTAINERS),
         allows_skips=False,
     ),
     "--containers": Option("installs Podman, and runs apps in containers", (CONTAINERS,)),
+    "--pythons": Option("the client on Python 3.15, and the code of a model's process on 3.11", (PYTHONS,)),
     "--releases": Option("models that older releases of their libraries have saved", (RELEASES,)),
     "--sklearn": Option("scikit-learn's own tests, with every estimator compiled", (SKLEARN,)),
     "--models": Option("answers against PyTorch, Hugging Face, TensorFlow and others: 2 GB", (MODELS,)),
@@ -156,7 +170,7 @@ OPTIONS = {
     "--machines": Option("boots Debian under QEMU, and follows the manual. It needs root: 3 GB", (MACHINES,)),
     "--all": Option(
         "the release gate: every suite. On the same code, it goes on where it has stopped",
-        (FULL_WITH_SERVERS, CONTAINERS, RELEASES, SKLEARN, MODELS, CLIENTS, *STORES, DEPLOY, LINKS, MACHINES),
+        (FULL_WITH_SERVERS, PYTHONS, CONTAINERS, RELEASES, SKLEARN, MODELS, CLIENTS, *STORES, DEPLOY, LINKS, MACHINES),
         resumes=True,
     ),
 }

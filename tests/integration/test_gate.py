@@ -13,7 +13,7 @@ from tests.gate.suites import OPTIONS, Option, Suite
 from tests.needs import needs
 
 FOLDERS = {path.relative_to(TOP).parts[1] for path in TOP.glob("tests/**/test_*.py")}
-OWN_SUITES = {"clients", "containers", "deploy", "links", "machines", "models", "releases"}
+OWN_SUITES = {"clients", "containers", "deploy", "links", "machines", "models", "pythons", "releases"}
 PYTEST = f"env PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 {shlex.quote(sys.executable)} -m pytest -q"
 
 

@@ -7,10 +7,7 @@ import re
 import subprocess
 import sys
 from collections import Counter, defaultdict
-from collections.abc import Iterator
-from functools import cache
 from graphlib import TopologicalSorter
-from pathlib import Path
 
 import pytest
 
@@ -22,10 +19,10 @@ from idunno.client.groups import Client
 from idunno.features import MOVED
 from idunno.jobs.pipeline import Pipeline
 from idunno.sdfs.client.file_calls import FileCalls
+from tests.unit.source_files import TOP, imports, is_module, module_of, nodes
 
 pytestmark = pytest.mark.smoke  # the first test parses every source file
 
-TOP = Path(__file__).parents[2] / "idunno"
 
 ORDER = [
     *("base", "models", "formats", "jobs", "wire", "network", "membership", "consensus", "coordinator", "sdfs", "grep"),
@@ -92,56 +89,12 @@ NOT_IN_A_NODE = (
 )
 
 
-@cache
-def nodes(path: Path) -> list[ast.AST]:
-    """The statements of a file that the tests look at. Several look at every file."""
-    wanted = (ast.Import, ast.ImportFrom, ast.If, ast.Try)
-    return [node for node in statements(ast.parse(path.read_bytes())) if isinstance(node, wanted)]
-
-
-def statements(parent: ast.AST) -> Iterator[ast.AST]:
-    """`ast.walk` would spend most of its time on expressions."""
-    for block in ("body", "orelse", "finalbody", "handlers", "cases"):
-        for node in getattr(parent, block, ()):
-            yield node
-            yield from statements(node)
-
-
-@cache
-def is_module(name: str) -> bool:
-    return name.startswith("idunno.") and TOP.parent.joinpath(*name.split(".")).with_suffix(".py").exists()
-
-
-def module_of(path: Path) -> str:
-    return ".".join(path.relative_to(TOP.parent).with_suffix("").parts)
-
-
 def layer(module: str) -> str | None:
     """The package whose rules a module follows; None for shared parts and for other projects."""
     top, package, _, part, *_ = [*module.split("."), "", "", ""]
     if top != "idunno" or package.startswith("_"):
         return None
     return LAYER_OF_PART.get(part) if package in PLUGGABLE else package or None
-
-
-@cache
-def imports(path: Path, *, types_too: bool = True) -> list[str]:
-    """The modules that a file imports anywhere, in functions as well."""
-    hidden: set[ast.AST] = set()
-    if not types_too:
-        for node in nodes(path):
-            if isinstance(node, ast.If) and isinstance(node.test, ast.Name) and node.test.id == "TYPE_CHECKING":
-                hidden.update(child for statement in node.body for child in ast.walk(statement))
-    found: list[str] = []
-    for node in nodes(path):
-        if node in hidden:
-            continue
-        if isinstance(node, ast.Import):
-            found += [name.name for name in node.names]
-        elif isinstance(node, ast.ImportFrom):
-            assert node.level == 0, f"{path}: relative import"
-            found += [whole if is_module(whole := f"{node.module}.{name.name}") else node.module for name in node.names]
-    return found
 
 
 def test_imports_follow_the_order_of_packages_and_stay_in_their_process() -> None:

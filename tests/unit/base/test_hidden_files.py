@@ -5,9 +5,7 @@ import os
 
 import pytest
 
-from idunno.base.errors import Unauthenticated
 from idunno.base.os_errors import exists, is_dir, is_file, is_symlink
-from idunno.client.connection.locate import locate
 from idunno.node.directory.identity import check_empty
 from idunno.node.members.self_fencing import has_left
 
@@ -44,9 +42,3 @@ def test_an_error_is_raised(tmp_path, hide, ask, number):
     hide(tmp_path, number)
     with pytest.raises(OSError, match=os.strerror(number)):
         ask(tmp_path / "node")
-
-
-def test_the_directory_of_another_user_is_not_taken_for_one_without_a_cluster(tmp_path, hide):
-    hide(tmp_path, errno.EACCES)
-    with pytest.raises(Unauthenticated):
-        locate(tmp_path, {})

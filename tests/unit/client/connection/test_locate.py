@@ -1,6 +1,7 @@
 # From WHERE, as a user writes it, to endpoints.
 from __future__ import annotations
 
+import os
 import shutil
 from pathlib import Path
 
@@ -172,14 +173,14 @@ def test_somebody_without_a_home_is_told_what_to_set(monkeypatch: pytest.MonkeyP
 
 def test_the_cluster_of_another_user_is_reached_by_a_login(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     node(tmp_path / "n1")
-    exists = Path.exists
+    stat = os.stat
 
-    def refused(path: Path) -> bool:
-        if path.parent.name == "n1":
+    def refused(path: Path, **options) -> os.stat_result:
+        if Path(path).parent.name == "n1":
             raise PermissionError(13, "Permission denied", str(path))
-        return exists(path)
+        return stat(path, **options)
 
-    monkeypatch.setattr(Path, "exists", refused)
+    monkeypatch.setattr(os, "stat", refused)
     for where in (tmp_path, tmp_path / "n1"):
         with pytest.raises(Unauthenticated, match=r"belongs to another user; .*idunno login"):
             locate(where, {})

@@ -1,0 +1,1 @@
+"""idunno on other Pythons than the nodes', which scripts/tools/pythons installs."""
