@@ -1,11 +1,13 @@
 """Plain requests, chains and jobs, against another release.
 
-    python -m bench cluster release CHECKOUT [--rounds 6] [--cases WORD ...] [--port N]
+    python -m bench cluster release CHECKOUT [--python PROGRAM] [--rounds 6] [--cases WORD ...]
+                                             [--port N]
 
-CHECKOUT holds the other release's source, which runs with this environment's packages. The models
-do next to no work, which would hide idunno's. Each side has two single nodes, since equal processes
-differ by a few percent, and all take turns. A ratio is our speed over the other's: the median of
-the rounds. --cases selects the cases with one of these words. A round takes 45 s. It needs wrk.
+CHECKOUT holds the other release's source. It runs in this environment, or in that of --python. The
+models do next to no work, which would hide idunno's. Each side has two single nodes, since equal
+processes differ by a few percent, and all take turns. A ratio is our speed over the other's: the
+median of the rounds. --cases selects the cases with one of these words. A round takes 45 s. It
+needs wrk.
 
 This checkout's client submits the jobs of both sides, so the clients are not compared.
 """
@@ -13,9 +15,9 @@ This checkout's client submits the jobs of both sides, so the clients are not co
 from __future__ import annotations
 
 import argparse
-import compileall
 import itertools
 import logging
+import os
 import subprocess
 import sys
 import time
@@ -50,13 +52,13 @@ Measure = Callable[[], float]
 class CheckoutNode(HttpCluster):
     """One node that runs the code of `checkout`, and is set up by its commands."""
 
-    def __init__(self, checkout: Path, port: int) -> None:
+    def __init__(self, checkout: Path, python: str, port: int) -> None:
         super().__init__(1, port)
-        self._checkout, self._outputs = checkout, itertools.count()
+        self._checkout, self._python, self._outputs = checkout, python, itertools.count()
 
     def run(self, *words: str) -> None:
         variables = self.environment() | {"PYTHONPATH": str(self._checkout)}
-        command = [sys.executable, "-m", "idunno", *words]
+        command = [self._python, "-m", "idunno", *words]
         done = subprocess.run(command, cwd=self._checkout, env=variables, capture_output=True, text=True, check=False)
         if done.returncode:
             raise CommandFailed(words, done)
@@ -127,18 +129,19 @@ def compare(measures: list[Measure], rounds: int) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("checkout", type=Path)
+    parser.add_argument("--python", type=os.path.abspath, default=sys.executable, metavar="PROGRAM")
     parser.add_argument("--rounds", type=int, default=6)
     parser.add_argument("--cases", nargs="+", default=[""], metavar="WORD")
     parser.add_argument("--port", type=int, default=27_600, help="the first of eight")
     options = parser.parse_args()
     logging.getLogger("idunno").setLevel(logging.ERROR)  # notes on how inputs were read
-    checkouts = [ROOT, options.checkout.resolve()]
-    for checkout in checkouts:
+    sides = [(ROOT, sys.executable), (options.checkout.resolve(), options.python)]
+    for checkout, python in sides:
         if not (checkout / "idunno").is_dir():
             parser.error(f"{checkout} has no folder idunno/")
-        compileall.compile_dir(checkout / "idunno", quiet=1)
+        subprocess.run([python, "-m", "compileall", "-q", checkout / "idunno"], check=True)
     with ExitStack() as stack:
-        nodes = [CheckoutNode(checkout, options.port + 2 * at) for at, checkout in enumerate(checkouts * 2)]
+        nodes = [CheckoutNode(*side, options.port + 2 * at) for at, side in enumerate(sides * 2)]
         cases = [stack.enter_context(node).cases() for node in nodes]
         print("| Case | Per second: ours; the other's | Ratio | Range |\n" + "| --- " * 4 + "|")
         for name in cases[0]:

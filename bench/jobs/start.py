@@ -1,10 +1,11 @@
 """What the everyday commands cost when they have almost no work: wall time and their own CPU time.
 
-    python -m bench jobs start [--rounds 7] [--against CHECKOUT] [--port PORT]
+    python -m bench jobs start [--rounds 7] [--against CHECKOUT [--python PROGRAM]] [--port PORT]
 
 One node serves a tiny ONNX model, and each job has ten rows. The figures are medians, after one
 round that stores bytecode and loads the model. The first rows are Python with only the libraries
 that any such command needs. With `--against`, another checkout's commands take turns with ours.
+They run in this environment, or in that of `--python`.
 """
 
 from __future__ import annotations
@@ -51,13 +52,13 @@ def children_s() -> float:
     return usage.ru_utime + usage.ru_stime
 
 
-def measure(command: str, checkout: Path, directory: Path) -> tuple[float, float]:
+def measure(command: str, checkout: Path, python: str, directory: Path) -> tuple[float, float]:
     """The wall time and the CPU time of one run, in seconds."""
     words = [word.format(new=f"new{os.urandom(4).hex()}", model=MODEL) for word in shlex.split(command)]
     variables = {"PYTHONPATH": str(checkout), "IDUNNO_CLUSTER": str(directory), "OPENBLAS_NUM_THREADS": "1"}
     began_s, before_s = time.monotonic(), children_s()
     done = subprocess.run(
-        [sys.executable, *words], cwd=directory, env=os.environ | variables, capture_output=True, text=True, check=False
+        [python, *words], cwd=directory, env=os.environ | variables, capture_output=True, text=True, check=False
     )
     if done.returncode:
         raise SystemExit(done.stderr)
@@ -73,16 +74,15 @@ def main() -> None:
     parser = argparse.ArgumentParser()
     parser.add_argument("--rounds", type=int, default=7)
     parser.add_argument("--against", type=Path)
+    parser.add_argument("--python", type=os.path.abspath, default=sys.executable)
     parser.add_argument("--port", type=int, default=27_480)
     options = parser.parse_args()
-    checkouts = [ROOT, options.against.resolve()] if options.against else [ROOT]
+    sides = [(ROOT, sys.executable)] + ([(options.against.resolve(), options.python)] if options.against else [])
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     with HttpCluster(1, options.port) as cluster:
         prepare(cluster)
         for name, command in COMMANDS.items():
-            rounds = [
-                [measure(command, one, cluster.directory) for one in checkouts] for _ in range(options.rounds + 1)
-            ]
+            rounds = [[measure(command, *side, cluster.directory) for side in sides] for _ in range(options.rounds + 1)]
             print(f"{name:<24}", "   against ".join(map(summary, zip(*rounds[1:], strict=True))), flush=True)
 
 
