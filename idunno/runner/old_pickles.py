@@ -1,4 +1,5 @@
-# Lets scikit-learn 1.1, the oldest with a wheel for Python 3.11, read pickles of earlier releases.
+# Lets scikit-learn 1.1, the oldest with a wheel for Python 3.11, read pickles of earlier releases:
+# most from 0.22 on, and linear models, trees and forests from 0.19 on.
 #
 # Rule 1: only names are mapped, and later settings get their defaults. An estimator whose fitted
 #         state has changed in another way fails as it would without this.
