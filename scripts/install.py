@@ -55,17 +55,21 @@ class Untranslatable(Exception):
     """The reason why uv cannot be given pip's configuration."""
 
 
+def pip_config(*words: str) -> str:
+    audible = {**os.environ, "PIP_QUIET": "0"}  # or it prints nothing
+    return subprocess.check_output([*PIP, "config", *words], env=audible, text=True)
+
+
 def pip_settings() -> dict[str, str]:
     """The settings of `pip install`, from its files and variables. Raises Untranslatable."""
-    audible = {**os.environ, "PIP_QUIET": "0"}  # or it lists nothing
-    listed = subprocess.run([*PIP, "config", "list"], env=audible, stdout=subprocess.PIPE, text=True, check=True)
     values: dict[str, str] = {}
-    for line in listed.stdout.splitlines():
+    for line in pip_config("list").splitlines():
         key, _, value = line.partition("=")
-        if key.partition(".")[0] in SECTIONS and values.setdefault(key, value) != value:
-            raise Untranslatable(f"two files set {key}")  # newer releases do not list them by precedence
+        if key.partition(".")[0] in SECTIONS:
+            # It lists the value of each file, and not by precedence.
+            values[key] = pip_config("get", key).strip() if key in values else ast.literal_eval(value)
     settings = {
-        key.partition(".")[2]: ast.literal_eval(values[key])
+        key.partition(".")[2]: values[key]
         for key in sorted(values, key=lambda key: SECTIONS.index(key.partition(".")[0]))
     }
     settings = {name: value for name, value in settings.items() if value and name not in IRRELEVANT}

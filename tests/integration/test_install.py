@@ -59,10 +59,11 @@ def test_pip_installs_if_uv_would_ignore_a_setting(install, setting):
     assert [installer for installer, *_ in install(f"[global]\n{setting}\n")] == ["pip"]
 
 
-def test_pip_installs_if_it_lists_two_values_for_a_setting(install, monkeypatch):
-    listed = "global.cert='/of/user.pem'\nglobal.cert='/of/system.pem'\n"
-    monkeypatch.setattr(subprocess, "run", lambda words, **_: subprocess.CompletedProcess(words, 0, listed))
-    assert [installer for installer, *_ in install("")] == ["pip"]
+def test_of_two_files_with_a_setting_uv_gets_the_one_that_pip_would_take(install, tmp_path):
+    (tmp_path / "pip").mkdir()
+    (tmp_path / "pip/pip.conf").write_text("[global]\nindex-url = https://of-system.example\n")
+    [(installer, _, variables)] = install("[global]\nindex-url = https://of-user.example\n")
+    assert (installer, variables["UV_DEFAULT_INDEX"]) == ("uv", "https://of-user.example")
 
 
 def test_pip_installs_if_uv_fails(install):

@@ -23,9 +23,7 @@ def pins():
 def requirements():
     extras = [line for name, lines in PROJECT["optional-dependencies"].items() if name != "models" for line in lines]
     tools = PYPROJECT["build-system"]["requires"] + PYPROJECT["dependency-groups"]["release"]
-    return [
-        one for one in map(Requirement, PROJECT["dependencies"] + extras + tools) if one.name not in ("idunno", "pip")
-    ]
+    return [one for one in map(Requirement, PROJECT["dependencies"] + extras + tools) if one.name != "idunno"]
 
 
 def test_every_line_is_one_version_from_any_index(pins):

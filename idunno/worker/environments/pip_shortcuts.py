@@ -16,8 +16,6 @@ from typing import Any, Final
 
 COLLECT_AFTER_OBJECTS: Final = 200_000
 """pip keeps most of what it allocates, so frequent garbage collections find little."""
-CHUNK_BYTES: Final = 256 * 1024
-"""As in recent releases of pip. Older ones download 10 KB at a time."""
 _TAGS: Final = re.compile(r"-([a-z\d_.]+)-([a-z\d_.]+)-([a-z\d_.]+)\.whl$")
 
 
@@ -27,9 +25,7 @@ def install() -> None:
     _cache("pip._vendor.packaging.version", "parse")
     _cache("pip._internal.utils.packaging", "check_requires_python")
     _cache("pip._internal.metadata.importlib._dists", "Requirement")
-    import_module("pip._internal.network.utils").response_chunks.__defaults__ = (CHUNK_BYTES,)
     _skip_useless_links()
-    _skip_legacy_warnings()
 
 
 def is_useless(url: str, supported: Set[tuple[str, ...]]) -> bool:
@@ -44,11 +40,6 @@ def is_useless(url: str, supported: Set[tuple[str, ...]]) -> bool:
 def _cache(module: str, function: str) -> None:
     names = vars(import_module(module))
     names[function] = cache(names[function])
-
-
-def _skip_legacy_warnings() -> None:
-    """pip 23.2 to 24.0 read every wheel's dependencies again, for a warning that nobody sees."""
-    import_module("pip._internal.req.req_set").RequirementSet.warn_legacy_versions_and_specifiers = lambda _: None
 
 
 def _skip_useless_links() -> None:
