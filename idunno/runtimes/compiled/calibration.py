@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from typing import Any
 
 import numpy as np
@@ -14,38 +13,61 @@ from idunno.runtimes.compiled.parts import Estimator, Step, Unsupported, two_cla
 
 def of_calibrator(model: Any, compile_member: Callable[[Any], Estimator]) -> Estimator:
     """Raises Unsupported."""
-    members = [_calibrated(member, compile_member(member.estimator)) for member in model.calibrated_classifiers_]
+    import sklearn
+
+    # From 1.10 on, it prefers probabilities to scores, turns them into logits, and keeps float32.
+    takes_logits = [int(part) for part in sklearn.__version__.split(".")[:2]] >= [1, 10]
+    first, *others = [
+        _calibrated(member, compile_member(member.estimator), takes_logits) for member in model.calibrated_classifiers_
+    ]
 
     def mean(matrix: Array) -> Array:
-        total = np.zeros((len(matrix), len(model.classes_)))
-        for member in members:
+        total = first(matrix)
+        total = total.astype(total.dtype if takes_logits else float, order="C")
+        for member in others:
             total += member(matrix)
-        return total / len(members)
+        return total / (1 + len(others))
 
     methods = {"predict": lambda scores: model.classes_.take(scores.argmax(axis=1)), "predict_proba": unchanged}
     return Estimator(mean, methods, allows_infinite=True)  # each member declines for itself
 
 
-def _calibrated(member: Any, estimator: Estimator) -> Step:
-    method = "decision_function" if hasattr(member.estimator, "decision_function") else "predict_proba"
+def _calibrated(member: Any, estimator: Estimator, takes_logits: bool) -> Step:
+    preferred = ("predict_proba", "decision_function") if takes_logits else ("decision_function", "predict_proba")
+    method = preferred[0] if hasattr(member.estimator, preferred[0]) else preferred[1]
     if method not in estimator.methods:
         raise Unsupported(f"the method {method} of {type(member.estimator).__name__} has no compiled form")
     respond, is_binary = estimator.methods[method], len(member.classes) == 2
-    calibrate = partial(_by_temperature, member, method) if member.method == "temperature" else _by_class(member)
+    calibrate: Step = member.calibrators[0].predict if member.method == "temperature" else _by_class(member)
+    prepare = _from_probabilities(member.method, is_binary, takes_logits) if method == "predict_proba" else unchanged
 
     def probabilities(matrix: Array) -> Array:
         responses = respond(estimator.scores_of(matrix))
-        found = calibrate(responses[:, -1:] if is_binary else responses)
+        found = calibrate(prepare(responses[:, -1:] if is_binary else responses))
         found[(found > 1) & (found <= 1 + 1e-5)] = 1
         return found
 
     return probabilities
 
 
-def _by_temperature(member: Any, method: str, responses: Array) -> Array:
-    is_probability = responses.shape[1] == 1 and method == "predict_proba"
-    found: Array = member.calibrators[0].predict(two_classes(responses) if is_probability else responses)
-    return found
+def _from_probabilities(calibration: str, is_binary: bool, takes_logits: bool) -> Step:
+    """What the calibrators get of them. Two classes come as the column of the second."""
+    from scipy.special import logit
+
+    widen = two_classes if is_binary and calibration == "temperature" else unchanged
+    if not takes_logits or calibration == "isotonic":
+        return widen
+
+    def logits(probabilities: Array) -> Array:
+        least = np.finfo(probabilities.dtype).eps
+        clipped = widen(probabilities.clip(least, 1 - least))
+        if calibration == "sigmoid":
+            found: Array = logit(clipped)
+        else:  # relative to their geometric mean
+            found = np.log(clipped / np.exp(np.log(clipped).mean(axis=1, keepdims=True)))
+        return found
+
+    return logits
 
 
 def _by_class(member: Any) -> Step:

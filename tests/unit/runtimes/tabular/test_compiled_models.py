@@ -199,6 +199,8 @@ def test_a_pipeline_equals_its_library(deploy, case, last):
     [
         ("XGBClassifier", "two", "sigmoid", "around"),
         ("XGBClassifier", "three", "isotonic", "last"),
+        ("XGBClassifier", "three", "sigmoid", "last"),
+        ("XGBClassifier", "two", "temperature", "last"),
         ("LGBMClassifier", "two", "isotonic", "frozen"),
         ("LGBMClassifier", "words", "temperature", "around"),
         ("CatBoostClassifier", "two", "sigmoid", "last"),

@@ -69,8 +69,9 @@ def test_every_listed_class_exists():
     from sklearn.experimental import enable_halving_search_cv  # noqa: F401
     from sklearn.utils import all_estimators
 
+    removed = ["PassiveAggressiveClassifier", "PassiveAggressiveRegressor"]  # by 1.10, but models pin older releases
     names = {
-        "sklearn": [*dict(all_estimators()), *dir(calibration)],
+        "sklearn": [*dict(all_estimators()), *dir(calibration), *removed],
         "xgboost": dir(xgboost),
         "lightgbm": dir(lightgbm),
         "catboost": dir(catboost),
