@@ -6,7 +6,7 @@ import zipfile
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import date, datetime, time
-from typing import IO, Final
+from typing import IO, Any, Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.cells import Notation, is_number
@@ -119,12 +119,10 @@ def _read_sheets(content: bytes) -> dict[str, _Grid]:
         book = calamine.CalamineWorkbook.from_filelike(io.BytesIO(content))
         visible = [sheet.name for sheet in book.sheets_metadata if sheet.visible == calamine.SheetVisibleEnum.Visible]
         sheets: dict[str, _Grid] = {}
-        for sheet in map(book.get_sheet_by_name, visible):
+        for sheet, merged in (_load_sheet(book, name) for name in visible):
             if sheet.height * sheet.width > CELLS_MAX:
                 raise InvalidArgument(f"sheet {sheet.name} has more than {CELLS_MAX} cells: save it as .csv")
-            sheets[sheet.name] = _Grid(
-                list(map(list, sheet.to_python())), sheet.start or (0, 0), sheet.merged_cell_ranges or ()
-            )
+            sheets[sheet.name] = _Grid(list(map(list, sheet.to_python())), sheet.start or (0, 0), merged)
     except calamine.PasswordError as error:
         raise InvalidArgument("the workbook is protected by a password: save it without one") from error
     except (calamine.CalamineError, OSError, ValueError) as error:
@@ -135,6 +133,20 @@ def _read_sheets(content: bytes) -> dict[str, _Grid]:
     if not found:
         raise InvalidArgument("the workbook has no rows")
     return found
+
+
+def _load_sheet(book: Any, name: str) -> tuple[Any, Any]:
+    """The sheet, and the ranges of its merged cells. calamine reads none in LibreOffice's ODS."""
+    import python_calamine as calamine
+
+    if not hasattr(calamine, "MergedCellsNotSupported"):  # a model may pin a release before 0.12
+        sheet = book.get_sheet_by_name(name)
+        return sheet, sheet.merged_cell_ranges or ()
+    try:
+        sheet = book.get_sheet_by_name(name, load_merged_cells=True)
+    except calamine.MergedCellsNotSupported:
+        return book.get_sheet_by_name(name, load_merged_cells=False), ()
+    return sheet, sheet.merged_cell_ranges
 
 
 def _choose_sheet(
