@@ -7,6 +7,7 @@ cannot recognise every secret.
 
 from __future__ import annotations
 
+import annotationlib
 import dis
 import inspect
 import os
@@ -14,7 +15,7 @@ import re
 import sys
 import threading
 from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial, partialmethod
 from itertools import islice
@@ -81,6 +82,19 @@ def dump(model: Any, path: Path, packages: Packages, example: ExampleCells) -> C
             return contents
 
 
+@contextmanager
+def _readable_annotations(code: FunctionType) -> Iterator[None]:
+    """cloudpickle evaluates a function's annotations, which may name what is imported only for a
+    type checker. It gets strings then."""
+    with ExitStack() as restoring:
+        try:
+            annotationlib.get_annotations(code)
+        except NameError:
+            restoring.callback(setattr, code, "__annotate__", code.__annotate__)
+            code.__annotations__ = annotationlib.get_annotations(code, format=annotationlib.Format.STRING)
+        yield
+
+
 class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     def __init__(
         self, file: IO[bytes], contents: Contents, packages: Packages, example: ExampleCells, registrations: ExitStack
@@ -145,7 +159,8 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if is_local and module in sys.modules and module not in cloudpickle.list_registry_pickle_by_value():
             cloudpickle.register_pickle_by_value(sys.modules[module])
             self._registrations.callback(cloudpickle.unregister_pickle_by_value, sys.modules[module])
-        reduced = super().reducer_override(value)
+        with _readable_annotations(value) if isinstance(value, FunctionType) else nullcontext():
+            reduced = super().reducer_override(value)
         if reduced is NotImplemented:
             if is_local:
                 raise InvalidArgument(f"{module}.{value.__qualname__} is compiled: install its package with pip")
