@@ -6,5 +6,5 @@ idunno:
     c: {ansible_host: 192.168.1.12, idunno_zone: rack-3}
   vars:
     ansible_user: admin
-    idunno_wheel: "{{ inventory_dir }}/dist/idunno-0.8.0-py3-none-manylinux_2_27_x86_64.whl"
+    idunno_wheel: "{{ inventory_dir }}/dist/idunno-0.9.0-py3-none-manylinux_2_27_x86_64.whl"
     idunno_http: 0.0.0.0:8000

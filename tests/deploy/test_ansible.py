@@ -26,17 +26,20 @@ from tests.connectors.servers import program
 from tests.deploy.hosts import Host, make_ssh_config, make_tree
 from tests.deploy.pods import Network
 from tests.deploy.programs import DEPLOY, need_root, run
+from tests.deploy.python import PREFIX, PROGRAM, VERSION, node_python
 from tests.support.tls.certificates import Authority
 
 PLAYBOOK = DEPLOY / "ansible/playbook.yaml"
-WHEELS, PYTHON = TOP / ".venv-deploy/wheels", TOP / ".venv-deploy/python3.12"
+WHEELS = TOP / ".venv-deploy/wheels"
 NODE = "/var/lib/idunno/node"
 PIP_ARGS = ["--no-index", "--find-links=/srv/wheels"]
 TOKEN = re.compile(r"idunno-[a-z2-7]{100}")
 SECRET = "hush \"$HOME\" \\ 100% 'é'"
 RUN_S = 1500
-PREVIOUS, PREVIOUS_COMMIT = "0.7.0", "cb1307be"
-PREVIOUS_MACHINE_VERSION = 10
+PREVIOUS, PREVIOUS_COMMIT = "0.8.0", "c97b74ba3"
+PREVIOUS_MACHINE_VERSION = 11
+PREVIOUS_PYTHON = "3.11"
+"""The hosts' own."""
 
 
 def build_wheel(source, folder):
@@ -44,17 +47,26 @@ def build_wheel(source, folder):
     return next(folder.glob("*.whl"))
 
 
-def write_model(folder):
-    """A model with a wheel that fits only Python 3.11."""
+def download_dependencies(wheel, source, python):
+    (WHEELS / wheel.name).unlink(missing_ok=True)  # or pip would read the dependencies of an earlier build
+    # Only a pip on that Python evaluates the requirements' markers for it.
+    download = ["--python", python, "download", "--only-binary=:all:", "--dest", WHEELS]
+    run(sys.executable, "-m", "pip", *download, "-c", source / "constraints.txt", f"{wheel}[fs]", timeout_s=RUN_S)
+
+
+def write_model(folder, *versions):
+    """A model with wheels that fit only these versions of Python."""
     (folder / "wheels").mkdir(parents=True)
     (folder / "model.py").write_text("import own\ndef predict(batch):\n    return batch[:, 0] * own.FACTOR\n")
     (folder / "requirements.txt").write_text("own\n")
-    tag = f"cp311-cp311-linux_{os.uname().machine}"
-    with zipfile.ZipFile(folder / f"wheels/own-1-{tag}.whl", "w") as wheel:
-        wheel.writestr("own.py", "FACTOR = 2\n")
-        wheel.writestr("own-1.dist-info/METADATA", "Metadata-Version: 2.1\nName: own\nVersion: 1\n")
-        wheel.writestr("own-1.dist-info/WHEEL", f"Wheel-Version: 1.0\nRoot-Is-Purelib: false\nTag: {tag}\n")
-        wheel.writestr("own-1.dist-info/RECORD", "")
+    for version in versions:
+        abi = f"cp{version.replace('.', '')}"
+        tag = f"{abi}-{abi}-linux_{os.uname().machine}"
+        with zipfile.ZipFile(folder / f"wheels/own-1-{tag}.whl", "w") as wheel:
+            wheel.writestr("own.py", "FACTOR = 2\n")
+            wheel.writestr("own-1.dist-info/METADATA", "Metadata-Version: 2.1\nName: own\nVersion: 1\n")
+            wheel.writestr("own-1.dist-info/WHEEL", f"Wheel-Version: 1.0\nRoot-Is-Purelib: false\nTag: {tag}\n")
+            wheel.writestr("own-1.dist-info/RECORD", "")
 
 
 class Site:
@@ -65,7 +77,7 @@ class Site:
         self.folder, self.hosts, self._stack, self._runs = folder, {}, stack, count()
         self.network = stack.enter_context(Network(folder))
         make_ssh_config(folder)
-        write_model(folder / "files/double")
+        write_model(folder / "files/double", PREVIOUS_PYTHON, VERSION)
         self.variables = yaml.safe_load(PLAYBOOK.with_name("inventory.example.yaml").read_text())["idunno"]["vars"] | {
             "idunno_wheel": str(wheel),
             "idunno_extras": ["fs"],
@@ -76,11 +88,12 @@ class Site:
         self.add("abc")
 
     def add(self, names):
-        shared = {"/srv/wheels": WHEELS, "/opt/python3.12": PYTHON, "/srv/files": self.folder / "files"}
+        shared = {"/srv/wheels": WHEELS, PREFIX: node_python(), "/srv/files": self.folder / "files"}
         for name in names:
             self.hosts[name] = self._stack.enter_context(Host(self.network, name, ord(name), shared))
             self.network.resolve({name: self.hosts[name].address})
             self.hosts[name].wait_for_ssh()
+            self.hosts[name].sudo(PROGRAM, "-m", "venv", "--without-pip", "/opt/idunno-env")  # as the manual's uv does
 
     @contextmanager
     def playing(self, *words, order=None, **variables):
@@ -121,6 +134,14 @@ class Site:
 
     def members(self, field):
         return {one["name"]: one[field] for one in self.hosts["b"].idunno("members") if one["state"] == "active"}
+
+    def pythons(self):
+        """The versions that the running nodes have."""
+        found = set()
+        for host in self.hosts.values():
+            pid = host.sudo("systemctl", "show", "--value", "--property=MainPID", "idunno*")
+            found.add(host.sudo("readlink", f"/proc/{pid}/exe").rpartition("/python")[2])
+        return found
 
     @contextmanager
     def restarting(self, names):
@@ -173,14 +194,20 @@ def changed(output):
 def wheel(tmp_path_factory):
     need_root("boot hosts", "ansible-playbook", "debootstrap", "systemd-nspawn", "ssh", "micromamba")
     make_tree()
-    if not (PYTHON / "bin/python").exists():
-        run("micromamba", "create", "--yes", "-p", PYTHON, "-c", "conda-forge", "python=3.12", timeout_s=RUN_S)
     built = build_wheel(TOP, tmp_path_factory.mktemp("wheel"))
-    (WHEELS / built.name).unlink(missing_ok=True)  # or pip would read the dependencies of an earlier build
-    for version in ("3.11", "3.12"):
-        download = ["download", "--only-binary=:all:", "--python-version", version, "--dest", WHEELS]
-        run(sys.executable, "-m", "pip", *download, "-c", TOP / "constraints.txt", f"{built}[fs]", timeout_s=RUN_S)
+    download_dependencies(built, TOP, sys.executable)
     return built
+
+
+@pytest.fixture(scope="module")
+def previous(tmp_path_factory, wheel):
+    """The inventory's variables for the previous release."""
+    source = tmp_path_factory.mktemp("previous")
+    run("git", "clone", "--no-checkout", TOP, source)
+    run("git", "-C", source, "checkout", PREVIOUS_COMMIT)
+    built = build_wheel(source, tmp_path_factory.mktemp("wheel"))
+    download_dependencies(built, source, node_python(PREVIOUS_PYTHON) / "bin/python")
+    return {"idunno_wheel": str(built), "idunno_python": "python3"}
 
 
 def test_the_playbook_passes_ansible_lint(tmp_path):
@@ -238,13 +265,22 @@ class TestOneCluster:
             assert "runs a node outside" in site.play(fails=True, idunno_dir="/var/lib/other")
             assert "no wheel at '/no.whl'" in site.play(fails=True, idunno_wheel="/no.whl")
 
-    def test_an_upgrade_stops_at_the_first_node_that_cannot_serve_and_can_be_undone(self, site):
-        newer = {"idunno_python": "/opt/python3.12/bin/python", "idunno_wait_s": 45}
-        with site.serving(), site.restarting("a"):
-            assert re.search(r"since a was started.*double", site.play(fails=True, **newer))
-            assert "since a was started" in site.play(fails=True, order=reversed(site.hosts), **newer)
-            assert "b was not restarted" in site.play("--limit=b", fails=True, **newer)
-            site.play(order=reversed(site.hosts))
+    def test_a_host_without_the_python_of_nodes_stops_the_run_before_any_change(self, site):
+        with site.restarting(""):
+            for python, reason in (("python3", "is Python 3.11, but a node needs 3.14"), ("absent", "has no absent")):
+                output = site.play(fails=True, idunno_python=python)
+                assert f"{reason}: install Python 3.14 as" in output
+                assert not changed(output)
+
+    def test_the_python_is_also_found_on_the_path(self, site):
+        host = site.hosts["c"]
+        host.sudo("mv", "/opt/idunno-env", "/opt/away")
+        try:
+            assert "has no python3.14" in site.play("--check", "--limit=c", fails=True)
+            host.sudo("ln", "-s", PROGRAM, "/usr/local/bin")
+            assert not changed(site.play("--check", "--limit=c"))
+        finally:
+            host.sudo("mv", "/opt/away", "/opt/idunno-env")
 
     def test_another_wheel_of_the_same_version_reaches_all_nodes_after_an_interruption(self, site, wheel):
         site.variables["idunno_wheel"] = shutil.copy(wheel, site.folder)
@@ -293,17 +329,33 @@ class TestOneCluster:
         assert set(site.members("id")) == set("abcd")
 
 
-def test_a_cluster_of_the_previous_release_is_taken_over_and_can_go_back_until_it_is_finalized(tmp_path_factory, wheel):
-    source, old = tmp_path_factory.mktemp("previous"), "/opt/old/bin/idunno"
-    run("git", "clone", "--no-checkout", TOP, source)
-    run("git", "-C", source, "checkout", PREVIOUS_COMMIT)
+def test_an_upgrade_stops_at_the_first_node_that_cannot_serve_and_can_be_undone(tmp_path_factory, wheel, previous):
+    with ExitStack() as stack:
+        site = Site(stack, tmp_path_factory.mktemp("site"), wheel)
+        site.variables["idunno_settings"]["containers"] = "off"  # the install of Podman would only take time
+        site.play(**previous)
+        write_model(site.folder / "files/pinned", PREVIOUS_PYTHON)
+        site.hosts["a"].idunno("deploy", "double", "/srv/files/pinned")
+        newer = {"idunno_wait_s": 45}
+        with site.serving(), site.restarting("a"):
+            assert re.search(r"since a was started.*double", site.play(fails=True, **newer))
+            assert "since a was started" in site.play(fails=True, order=reversed(site.hosts), **newer)
+            assert "b was not restarted" in site.play("--limit=b", fails=True, **newer)
+            site.play(order=reversed(site.hosts), **previous)
+        assert site.pythons() == {PREVIOUS_PYTHON}
+
+
+def test_a_cluster_of_the_previous_release_is_taken_over_and_can_go_back_until_it_is_finalized(
+    tmp_path_factory, wheel, previous
+):
+    old = "/opt/old/bin/idunno"
     with ExitStack() as stack:
         site = Site(stack, tmp_path_factory.mktemp("site"), wheel, by_name=False)
-        previous, first, verb = build_wheel(source, site.folder / "files"), site.hosts["a"], ["init"]
+        first, verb = site.hosts["a"], ["init"]
         for host in site.hosts.values():
             host.sudo("sh", "-c", "useradd -rm -d /var/lib/idunno idunno && python3 -m venv /opt/old")
             host.sudo("sh", "-c", r"printf '[global]\nno-index=1\nfind-links=/srv/wheels\n' >/etc/pip.conf")
-            host.sudo("/opt/old/bin/pip", "install", f"/srv/files/{previous.name}")
+            host.sudo("/opt/old/bin/pip", "install", f"idunno=={PREVIOUS}")
             made = host.idunno(*verb, "--dir", NODE, "--name", host.name, f"--listen={host.address}:7400", program=old)
             if host is first:
                 verb = ["join", f"{first.address}:7400", "--token", made["token"]]
@@ -317,11 +369,13 @@ def test_a_cluster_of_the_previous_release_is_taken_over_and_can_go_back_until_i
         with site.serving(old):
             site.play()
             assert PREVIOUS not in site.members("version").values()
-            site.play(idunno_wheel=str(previous))
+            assert site.pythons() == {VERSION}
+            site.play(**previous)
             assert set(site.members("version").values()) == {PREVIOUS}
+            assert site.pythons() == {PREVIOUS_PYTHON}
             site.play(idunno_finalize=True)
         versions = first.idunno("upgrade", "--check")
         assert versions["version"] == versions["next"]
         if versions["version"] > PREVIOUS_MACHINE_VERSION:
             with site.restarting(""):
-                assert "state machine version" in site.play(fails=True, idunno_wheel=str(previous))
+                assert "state machine version" in site.play(fails=True, **previous)

@@ -1,8 +1,12 @@
-"""Prints what a host has, as JSON, and changes nothing. Arguments: the node's directory, and the
-prefix."""
+"""Prints what a host has, as JSON, and changes nothing. Arguments: the node's directory, the
+prefix, and the wheel's name.
+
+It must run on old Pythons too, up to the message that refuses them.
+"""
 
 import json
 import os
+import re
 import subprocess
 import sys
 import time
@@ -12,7 +16,7 @@ from pathlib import Path
 STARTING_S = 10
 """A node that systemd has restarted more recently counts as one that keeps crashing."""
 GET_PYTHON = (
-    'install a Python as "Install for all users" in docs/getting-started/installation.md shows, '
+    'install Python 3.14 as "Install for all users" in docs/getting-started/installation.md shows, '
     "and set `idunno_python: /opt/idunno-env/bin/python`"
 )
 
@@ -28,16 +32,21 @@ def is_running(unit):
     return state["ActiveState"] == "active" and (state["NRestarts"] == "0" or age_s > STARTING_S)
 
 
-if sys.version_info < (3, 11):
-    sys.exit(f"idunno needs Python 3.11 or later: {GET_PYTHON}")
-node, prefix = map(Path, sys.argv[1:])
+node, prefix, wheel = Path(sys.argv[1]), Path(sys.argv[2]), sys.argv[3]
+version = sys.version_info[:2]
+# The way back to a release before 0.9.0 includes its Python, because the models may have
+# packages only for that one.
+is_older_release = re.match(r"idunno-0\.[1-8]\.", wheel)
+oldest, needed = ((3, 11), "3.11 to 3.14") if is_older_release else ((3, 14), "3.14")
+if not oldest <= version <= (3, 14):
+    sys.exit(f"{sys.executable} is Python {version[0]}.{version[1]}, but a node needs {needed}: {GET_PYTHON}")
 head = "# Written by `idunno service install` for "
 texts = {file.name: read(file) for file in Path("/etc/systemd/system").glob("*.service") if not file.is_symlink()}
 units = [name for name, text in sorted(texts.items()) if text.startswith(f"{head}{node}. ")]
 cluster = json.loads(read(node / "identity.json") or '{"cluster": ""}')["cluster"]
-if sys.version_info.releaselevel != "final" and not cluster:  # as Ubuntu 22.04's python3.11
+if sys.version_info.releaselevel != "final" and not (cluster and is_older_release):
     sys.exit(f"{sys.executable} is a pre-release: {GET_PYTHON}")
-if find_spec("ensurepip") is None and not cluster:  # only Debian and Ubuntu split it off
+if find_spec("ensurepip") is None:  # only Debian and Ubuntu split it off
     command = f"sudo apt update && sudo apt install python3.{sys.version_info.minor}-venv"
     sys.exit(f"{sys.executable} cannot create environments: run `{command}`")
 others = [name for name, text in texts.items() if text.startswith(head) and name not in units]
@@ -48,7 +57,7 @@ if len(units) > 1:
 if (node / "log/left").exists():
     sys.exit(f"this node has left the cluster: take the host out of the inventory, or delete {node} to join again")
 found = {
-    "python": [os.path.realpath(sys.executable), *sys.version_info[:2]],
+    "python": [os.path.realpath(sys.executable), *version],
     "cluster": cluster,
     "owner": node.owner() if cluster else "",
     "unit": units[0] if units else "idunno.service",

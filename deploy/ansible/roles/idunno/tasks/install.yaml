@@ -47,7 +47,7 @@
   when: not idunno_complete.stat.exists
   block:
     - name: Create an empty environment
-      ansible.builtin.shell: umask 022 && {{ idunno_python | quote }} -I -m venv --clear {{ idunno_release | quote }}
+      ansible.builtin.shell: umask 022 && {{ idunno_python_path | quote }} -I -m venv --clear {{ idunno_release | quote }}
       changed_when: true
 
     - name: Copy the wheel

@@ -9,9 +9,21 @@
     ansible_become: false # noqa: var-naming[no-role-prefix]
   register: idunno_file
 
+# A module would not run on a host without any Python. The manual installs one in /opt/idunno-env.
+- name: Look for the Python
+  ansible.builtin.raw: PATH="/opt/idunno-env/bin:$PATH"; command -v {{ idunno_python | quote }} || true
+  register: idunno_python_search
+  changed_when: false
+  check_mode: false
+
+- name: Refuse a host without that Python
+  ansible.builtin.fail:
+    msg: "This host has no {{ idunno_python }}: {{ idunno_get_python }}"
+  when: idunno_python_path == ''
+
 - name: Read the state of the host
   ansible.builtin.command:
-    argv: ["{{ idunno_python }}", -I, "-", "{{ idunno_dir }}", "{{ idunno_prefix }}"]
+    argv: ["{{ idunno_python_path }}", -I, "-", "{{ idunno_dir }}", "{{ idunno_prefix }}", "{{ idunno_wheel | basename }}"]
     stdin: "{{ lookup('file', 'survey.py') }}"
   register: idunno_survey
   changed_when: false

@@ -2,6 +2,10 @@
 ansible_pipelining: true # noqa: var-naming[no-role-prefix]
 
 idunno_command: "{{ idunno_prefix }}/tool/bin/idunno"
+idunno_python_path: "{{ idunno_python_search.stdout_lines | select('match', '/') | join }}"
+idunno_get_python: >-
+  install Python 3.14 as "Install for all users" in docs/getting-started/installation.md shows,
+  and set `idunno_python: /opt/idunno-env/bin/python`
 idunno_base_settings:
   name: "{{ idunno_name | string }}"
   listen: "{{ ('[%s]:%s' if ':' in idunno_address else '%s:%s') | format(idunno_address, idunno_port) }}"
