@@ -152,13 +152,15 @@ def test_lightgbm_finds_its_categories_and_columns_with_blanks(tmp_path, serve, 
 
 def test_scripts_and_programs_of_pytorch(tmp_path, serve):
     import torch
+    from torch.jit._script import script  # private since 2.16
+    from torch.jit._serialization import save
 
     class Two(torch.nn.Module):
         def forward(self, a, *, ids):
             return {"sum": a.sum(1) + ids, "ids": ids}
 
     net = torch.nn.Sequential(torch.nn.Linear(3, 2), torch.nn.Dropout(0.5)).double()
-    torch.jit.save(torch.jit.script(net), tmp_path / "training.pt")
+    save(script(net), tmp_path / "training.pt")
     rows = torch.rand(5, 3, dtype=torch.float64)
     np.testing.assert_allclose(serve(tmp_path / "training.pt")(rows.tolist()), net.eval()(rows).tolist())
     torch.export.save(torch.export.export(net, (rows[:2],)), tmp_path / "pairs.pt2")

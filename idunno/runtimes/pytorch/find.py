@@ -17,6 +17,8 @@ SUFFIXES: Final = (".pt2", ".pt", ".pth", ".torchscript", ".jit")
 PROGRAM: Final = r"(.*/)?(models/[^/]+\.json|serialized_exported_program\.json)"
 SCRIPT: Final = r"[^/]+/constants\.pkl"
 CODE: Final = r"[^/]+/code/.*\.py"
+TORCH_FOR_SCRIPTS: Final = "torch<2.16"
+"""That release has removed `torch.jit.load`."""
 OPERATOR_PACKAGES: Final = ("torchvision", "torchaudio")
 """Each registers its operators, in a namespace with its name, when it is imported."""
 LARGE: Final = (
@@ -34,7 +36,8 @@ def find(path: Path, api: str) -> Found | None:
         raise InvalidArgument(
             f"{model} is what torch.save writes, without the model's code: save it with torch.export.save, or {BY_CODE}"
         )
-    found = found_file(path, model, [pinned("torch", torch_version(parts.values())), *operator_packages(model)], api)
+    torch = TORCH_FOR_SCRIPTS if members(model, SCRIPT) else pinned("torch", torch_version(parts.values()))
+    found = found_file(path, model, [torch, *operator_packages(model)], api)
     return (
         found if any(file.name == REQUIREMENTS for file in found.files) else replace(found, notes=[*found.notes, LARGE])
     )

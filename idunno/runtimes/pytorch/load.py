@@ -23,7 +23,9 @@ def load(setup: Setup) -> Predictor:
     for name in operator_packages(setup.entry):
         import_module(name)
     if members(setup.entry, SCRIPT):
-        return of_script(torch.jit.load(setup.entry, map_location="cpu").eval(), setup.api or "forward")
+        # A stored model may require any torch, and 2.16 has this function only in a private module.
+        scripts = torch.jit if hasattr(torch.jit, "load") else import_module("torch.jit._serialization")
+        return of_script(scripts.load(setup.entry, map_location="cpu").eval(), setup.api or "forward")
     if setup.api:
         raise ModelFailed("an exported program has one entry point: omit --api")
     with open(setup.entry, "rb") as file:  # by its name it would have to end in .pt2

@@ -19,6 +19,9 @@ from idunno.models.requirements.lines import pinned, without_gpu
 GRAPH: Final = "saved_model.pb"
 _HDF5_VERSION: Final = rb"\0{4}[\x05-\x10]\0{7}(\d\.\d+\.\d+)"
 """The value of the attribute keras_version: a string in HDF5's global heap, after its length."""
+_NUMPY: Final = "numpy<2.6"
+"""TensorFlow 2.22 allows a later one, but its import then fails: it sets attributes of NumPy's
+functions."""
 
 
 def find_saved_model(path: Path, api: str) -> Found | None:
@@ -32,7 +35,7 @@ def find_saved_model(path: Path, api: str) -> Found | None:
         files += [model_file(folder / REQUIREMENTS, REQUIREMENTS)] if (folder / REQUIREMENTS).is_file() else []
     else:
         return None
-    return Found(files, api=api, requirements=without_gpu("tensorflow"))  # which reads those of earlier releases
+    return Found(files, api=api, requirements=_tensorflow())  # which reads those of earlier releases
 
 
 def find_keras(path: Path, api: str) -> Found | None:
@@ -48,15 +51,19 @@ def find_keras(path: Path, api: str) -> Found | None:
     return replace(found, files=[model_file(model, name), *found.files[1:]], entry=name)
 
 
+def _tensorflow() -> list[str]:
+    return [*without_gpu("tensorflow"), _NUMPY]
+
+
 def _keras_requirements(model: Path) -> list[str]:
     version, is_hdf5 = keras_version(model), true_suffix(model) != ".keras"
     if not version.startswith("2."):
-        return [pinned("keras", "" if is_hdf5 else version), *without_gpu("tensorflow")]
+        return [pinned("keras", "" if is_hdf5 else version), *_tensorflow()]
     if not is_hdf5 and re.match(r"2\.1[0-5]\.", version):  # then it had the version of TensorFlow
         return without_gpu(f"tensorflow=={version.rpartition('.')[0]}.*")
     # Keras 2 lives on as tf-keras. The TensorFlow that wrote an .h5 file seldom has a wheel for
     # today's Python.
-    return ["tf-keras"]
+    return ["tf-keras", _NUMPY]
 
 
 def keras_version(model: Path) -> str:

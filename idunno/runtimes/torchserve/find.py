@@ -13,7 +13,7 @@ from idunno.models.kinds.contents import members
 from idunno.models.kinds.files import REQUIREMENTS, files_in, found_file, only_of_format, with_packages
 from idunno.models.kinds.interface import Found, Kind
 from idunno.models.requirements.lines import lines_of, merged
-from idunno.runtimes.pytorch.find import LARGE
+from idunno.runtimes.pytorch.find import LARGE, TORCH_FOR_SCRIPTS
 
 MANIFEST: Final = "MAR-INF/MANIFEST.json"
 PREINSTALLED: Final = {
@@ -36,7 +36,8 @@ def find(path: Path, api: str) -> Found | None:
         code = b"\n".join([model["handler"].encode(), *(text for name, text in texts.items() if name.endswith(".py"))])
     except (ValueError, KeyError, TypeError, AttributeError):
         raise InvalidArgument(f"{path} has no {MANIFEST} with a handler: make it with torch-model-archiver") from None
-    brought = ["torchserve", "torch", "pyyaml", *(name for name, sign in PREINSTALLED.items() if re.search(sign, code))]
+    brought = ["torchserve", TORCH_FOR_SCRIPTS, "pyyaml"]  # its handlers load TorchScript
+    brought += [name for name, sign in PREINSTALLED.items() if re.search(sign, code)]
     needed = merged(lines_of(texts.get(model.get("requirementsFile", ""), b"")), brought)
     notes = [] if any(file.name == REQUIREMENTS for file in found.files) else [LARGE]
     return replace(found, files=with_packages(found.files, needed), notes=[*found.notes, *notes])
