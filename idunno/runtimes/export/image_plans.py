@@ -28,7 +28,7 @@ TIMM_FAMILIES: Final = (
     *("tf_efficientnet", "vit_", "wide_resnet"),
 )
 """The beginnings of timm's `architecture`."""
-TIMM: Final = ("timm>=1.0.20,<2", "torchvision==0.28.0")
+TIMM: Final = ("timm>=1.0.20", "torchvision>=0.29.2")
 TOP_K: Final = 5
 """As transformers' pipeline."""
 _ANY_EMBEDDINGS: Final = ("embeddings", "feature-extraction")

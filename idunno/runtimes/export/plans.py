@@ -13,7 +13,9 @@ from idunno.models.kinds.repositories import Conversion, Repository, config_of
 
 GRAPH: Final = "model.onnx"
 TOKENIZER: Final = "tokenizer.json"
-REQUIREMENTS: Final = ("torch==2.13.0", "transformers>=5.27,<5.28", "onnx>=1.20,<2", "onnxruntime>=1.24.1,<2")
+REQUIREMENTS: Final = ("torch==2.16.0", "transformers>=5.27,<5.28", "onnx>=1.20", "onnxruntime>=1.24.1")
+"""An export traces the code of transformers with PyTorch's deprecated exporter, and a minor release
+of either may break that. Raise them once `scripts/test --models` passes."""
 WHY: Final = "exporting it to ONNX with PyTorch"
 WAY_OUT: Final = "export it to ONNX yourself, or serve it with a model.py; see `idunno docs hugging-face`"
 WEIGHTS: Final = ("model.safetensors", "pytorch_model.bin")
