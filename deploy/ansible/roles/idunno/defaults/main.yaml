@@ -1,6 +1,6 @@
 # What to install. A change makes a new environment beside the old one.
 idunno_wheel: "" # its absolute path on the control machine
-idunno_python: python3.14 # on the hosts, with the module venv: a path, or a name in /opt/idunno-env/bin or on the PATH
+idunno_python: python3.14 # on the hosts, with the module venv: a path, or a name on the PATH or in /opt/idunno-env/bin
 idunno_extras: [] # such as [grpc, s3]
 idunno_pip_args: [] # such as [--no-index, --find-links, /srv/wheels]
 

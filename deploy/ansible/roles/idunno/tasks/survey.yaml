@@ -10,8 +10,9 @@
   register: idunno_file
 
 # A module would not run on a host without any Python. The manual installs one in /opt/idunno-env.
+# That comes last, so that `python3` stays the system's.
 - name: Look for the Python
-  ansible.builtin.raw: PATH="/opt/idunno-env/bin:$PATH"; command -v {{ idunno_python | quote }} || true
+  ansible.builtin.raw: PATH="$PATH:/opt/idunno-env/bin"; command -v {{ idunno_python | quote }} || true
   register: idunno_python_search
   changed_when: false
   check_mode: false
