@@ -14,10 +14,13 @@ from pathlib import Path
 
 from tests.cluster.harness import TOP
 from tests.deploy.programs import run
+from tests.deploy.python import VERSION, node_python
 
 HERE = Path(__file__).parent
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "idunno-tests", "machines")
 STEP_S = 1800
+PYTHON = "opt/idunno-python"
+"""Where the manual has uv put a Python for all users. Debian's own is too old for idunno."""
 
 
 def build_wheel(folder: Path) -> Path:
@@ -56,15 +59,17 @@ def _debian(suite: str) -> Path:
 
 
 def _download_dependencies(root: Path, wheel: Path) -> None:
-    version = (root / "usr/bin/python3").readlink().name.removeprefix("python")
+    debians = (root / "usr/bin/python3").readlink().name.removeprefix("python")
     (root / "srv/wheels" / wheel.name).unlink(missing_ok=True)  # pip would keep the last run's
-    options = ["--only-binary", ":all:", "--python-version", version, "--dest", root / "srv/wheels"]
-    run(sys.executable, "-m", "pip", "download", *options, wheel, "flask", timeout_s=STEP_S)
+    download = [sys.executable, "-m", "pip", "download", "--only-binary", ":all:", "--dest", root / "srv/wheels"]
+    run(*download, "--python-version", VERSION, wheel, "flask", timeout_s=STEP_S)
+    run(*download, "--python-version", debians, "flask", timeout_s=STEP_S)  # for the base image
 
 
 def _install_idunno(root: Path, wheel: Path) -> None:
+    run("cp", "--archive", "--update", "--no-target-directory", node_python(), root / PYTHON)
     commands = f"""
-        [ -e ~/idunno-env/bin/pip ] || python3 -m venv ~/idunno-env
+        [ -e ~/idunno-env/bin/pip{VERSION} ] || /{PYTHON}/bin/python{VERSION} -m venv --clear ~/idunno-env
         ~/idunno-env/bin/pip uninstall --yes idunno
         ~/idunno-env/bin/pip install /srv/wheels/{wheel.name}
         echo 'source ~/idunno-env/bin/activate' >~/.bashrc
