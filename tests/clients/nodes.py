@@ -21,6 +21,15 @@ def python(code, *words):
     return done.stdout
 
 
+def javascript(module, **variables):
+    """What it prints, with the Node.js and the packages of scripts/tools/clients."""
+    clients = ROOT / ".venv-clients"
+    command = [clients / "bin/node", "--input-type=module"]
+    return subprocess.check_output(
+        command, input=module, cwd=clients, env=os.environ | variables, text=True, timeout=120
+    )
+
+
 class Nodes:
     def __init__(self, directory):
         self.directory = directory

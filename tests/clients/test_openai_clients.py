@@ -5,14 +5,12 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
-import subprocess
 from pathlib import Path
 from typing import Literal
 
 import pytest
 
-from tests.clients.nodes import python, running
+from tests.clients.nodes import javascript, python, running
 
 os.environ |= {"LANGSMITH_TRACING": "false", "LANGCHAIN_TRACING_V2": "false"}
 openai = pytest.importorskip("openai")
@@ -147,12 +145,10 @@ def test_langchains_token_ids_are_refused_with_the_setting_to_change(node, monke
         langchain.OpenAIEmbeddings(model="vectors", **node).embed_documents(TEXTS)
 
 
-@pytest.mark.skipif(not shutil.which("npm"), reason="Node.js is not installed")
 def test_javascript(nodes, node, vectors, answer):
-    script = Path(__file__).with_name("openai_client.cjs")
+    script = Path(__file__).with_name("openai_client.mjs").read_text()
     key = nodes.command("token", "new", "--http", "javascript")["token"]
-    settings = os.environ | {"OPENAI_BASE_URL": node["base_url"], "OPENAI_API_KEY": key}
-    found = json.loads(subprocess.check_output(["node", script], env=settings, timeout=120))
+    found = json.loads(javascript(script, OPENAI_BASE_URL=node["base_url"], OPENAI_API_KEY=key))
     assert found["models"] == ["caller", "ranker", "vectors", "writer"]
     assert found["vectors"] == vectors
     for one in (found["whole"], found["streamed"]):

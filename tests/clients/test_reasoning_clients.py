@@ -3,23 +3,19 @@
 from __future__ import annotations
 
 import json
-import os
 import re
-import shutil
-import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.clients.nodes import ROOT, running
+from tests.clients.nodes import ROOT, javascript, running
 from tests.support.samples.openai_servers import USAGE, Server, event
 
 anthropic, langchain, openai = map(pytest.importorskip, ("anthropic", "langchain_openai", "openai"))
 
 STRICT = {"api_key": "unused", "max_retries": 0, "_strict_response_validation": True}
 THOUGHT, ANSWER = "I should ask.", "It rains in Oslo. Thoughts: I should ask."
-has_node = pytest.mark.skipif(not shutil.which("npm"), reason="Node.js is not installed")
 
 
 def respond(exchange):
@@ -60,18 +56,15 @@ def url():
         yield f"http://{nodes.command('members')[0]['http']}"
 
 
-def run_recipe(url, folder, more):
+def run_recipe(url, more):
     """The lines that the guide's JavaScript prints, and then those of `more`."""
     (recipe,) = re.findall(
         r"```javascript\n(.*?)```", (ROOT / "docs/integrations/openai-api.md").read_text(), re.DOTALL
     )
-    (folder / "node_modules").symlink_to(os.environ["NODE_PATH"])  # which `import` ignores
-    (folder / "recipe.mjs").write_text(recipe.replace("http://localhost:8000", url) + more)
-    return subprocess.check_output(["node", "recipe.mjs"], cwd=folder, text=True, timeout=120).splitlines()
+    return javascript(recipe.replace("http://localhost:8000", url) + more).splitlines()
 
 
-@has_node
-def test_the_guides_recipe_for_the_ai_sdk(url, tmp_path):
+def test_the_guides_recipe_for_the_ai_sdk(url):
     more = """
     import { streamText } from 'ai'
     const streamed = streamText({ ...agent, prompt: 'hi' })
@@ -79,7 +72,7 @@ def test_the_guides_recipe_for_the_ai_sdk(url, tmp_path):
     console.log((await generateText({ ...agent, model: idunno.chat('qwen'), messages })).text)
     await generateText({ ...agent, model: idunno('qwen'), messages }).catch(error => console.log(error.message))
     """
-    *lines, of_chat, of_defaults = run_recipe(url, tmp_path, more)
+    *lines, of_chat, of_defaults = run_recipe(url, more)
     assert lines == [ANSWER] * 3 + [THOUGHT] * 2 + ["3"]  # the call, its result and the answer
     assert of_chat.startswith("It rains in Oslo.")
     assert "store: false" in of_defaults
@@ -108,8 +101,7 @@ def test_loop_with_a_custom_tool(url):
         assert client.responses.create(**asked, input=[thought, call, result]).output_text == ANSWER
 
 
-@has_node
-def test_clients_read_a_stream_with_pings(url, tmp_path):
+def test_clients_read_a_stream_with_pings(url):
     asked = {"model": "qwen", "messages": [{"role": "user", "content": "slowly"}]}
     more = """
     import { streamText } from 'ai'
@@ -137,5 +129,5 @@ def test_clients_read_a_stream_with_pings(url, tmp_path):
         node = {"model": "qwen", "base_url": f"{url}/v1", "api_key": "unused", "streaming": True}
         models = [langchain.ChatOpenAI(**node, use_responses_api=uses) for uses in (False, True)]
         chained = pool.map(lambda model: model.invoke("slowly").text, models)
-        texts = [*run_recipe(url, tmp_path, more)[2:], *chained, text.result(), response.result().output_text]
+        texts = [*run_recipe(url, more)[2:], *chained, text.result(), response.result().output_text]
         assert [*texts, chat.result().choices[0].message.content] == ["Well."] * 9
