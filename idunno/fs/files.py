@@ -137,8 +137,12 @@ class WriteFile(AbstractBufferedFile):  # type: ignore[misc]
             self._connection.run(self.path, writer.discard())
 
     def close(self) -> None:
-        # Python closes a text file over this one when it throws that away, and the user never did.
-        if self._wrapper_dropped or sys.is_finalizing():
+        # Python closes a text file over this one when it throws that away. Whoever still holds this
+        # one decides, and if nobody does, it is dropped too.
+        if self._wrapper_dropped:
+            self._wrapper_dropped = False
+            return
+        if sys.is_finalizing():
             self.drop()
         failure = left_by() if not self.closed else None
         if failure is None or failure == self._opened_while:

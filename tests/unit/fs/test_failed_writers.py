@@ -120,6 +120,16 @@ def test_a_dropped_wrapper_stores_nothing(
 
 
 @EACH_OPENING
+def test_a_with_stores_what_a_dropped_wrapper_has_written(
+    fake: FakeCluster, fs: IdunnoFileSystem, opening: Opening
+) -> None:
+    with opening(fs, "wb") as file:
+        io.TextIOWrapper(file).write("text")
+        file.write(b", and more")
+    assert fs.cat_file("a") == b"text, and more"
+
+
+@EACH_OPENING
 def test_an_unknown_encoding_stores_no_empty_file(fake: FakeCluster, fs: IdunnoFileSystem, opening: Opening) -> None:
     with pytest.raises(LookupError):
         write(opening(fs, "w", encoding="unknown"), "text")
