@@ -13,6 +13,9 @@ from typing import Any
 
 import numpy as np
 
+from idunno.models.kinds.contents import tail
+from idunno.models.kinds.releases import numbers_of
+from idunno.runtimes.boosters.find import xgboost_version
 from idunno.runtimes.tabular.boosters import recorded_missing, recorded_settings
 
 
@@ -21,6 +24,7 @@ def xgboost_model(path: Path) -> Any:
     import xgboost
 
     booster = xgboost.Booster(model_file=str(path))
+    booster.saved_by = numbers_of(xgboost_version(tail(path)))  # XGBoost itself forgets that
     recorded = recorded_settings(booster)
     saver = recorded.get("_estimator_type") or recorded.get("type", "").lower()  # before 1.3, the class's name
     if not saver.endswith(("classifier", "regressor")):
@@ -31,6 +35,7 @@ def xgboost_model(path: Path) -> Any:
     # XGBoost 3.0 and earlier expect this of scikit-learn, which has removed it in 1.8.
     model._estimator_type = "classifier" if saver.endswith("classifier") else "regressor"
     model.load_model(str(path))
+    model.get_booster().saved_by = booster.saved_by
     model.missing = recorded_missing(booster)
     _restore_best_iteration(model.get_booster(), recorded)
     if "_le" in recorded and not hasattr(model, "_le"):

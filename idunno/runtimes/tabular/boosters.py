@@ -118,11 +118,12 @@ class XGBoost(Booster):
         if self._places:
             stored = json.loads(booster.save_raw("json"))["learner"]["gradient_booster"]
             encodings = stored.get("gbtree", stored)["model"].get("cats", {}).get("enc")
-            self.doubt = self._read(encodings, "utf-8" if config["version"] >= _XGBOOST_UTF8 else "ascii")
+            oldest = min(config["version"], getattr(booster, "saved_by", None) or config["version"])
+            self.doubt = self._read(encodings, "utf-8" if oldest >= _XGBOOST_UTF8 else "ascii")
         self.categories = {} if self.doubt else {at: known.tolist() for at, known in self._arrays.items()}
 
     def _read(self, encodings: Sequence[Mapping[str, Any]] | None, charset: str) -> str:
-        """Returns the doubt. `charset`: what the installed release keeps intact."""
+        """Returns the doubt. `charset`: what the saving and the installed release keep intact."""
         if not encodings:
             return "the model has categorical columns, but not the categories' names: save it with XGBoost 3.1 or later"
         for at in self._places:

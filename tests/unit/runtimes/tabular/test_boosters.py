@@ -3,6 +3,7 @@
 # ruff: noqa: F811
 from __future__ import annotations
 
+import json
 import math
 import pickle
 import re
@@ -134,6 +135,19 @@ def test_xgboost_takes_categories_outside_ascii(tmp_path, serve, name, accelerat
     assert served.signature.execution.startswith("compiled") == (accelerate == "true")
     assert served(table.to_csv(index=False), "csv") == pytest.approx(expected)
     assert [served([row])[0] for row in records_of(table[:5])] == pytest.approx(expected[:5])
+
+
+@pytest.mark.parametrize("name", ["estimator", "booster"])
+def test_xgboost_categories_that_an_earlier_release_has_shifted_are_refused(tmp_path, serve, name):
+    import pandas as pd
+    from xgboost import XGBRegressor
+
+    model = XGBRegressor(n_estimators=2, enable_categorical=True)
+    model.fit(pd.DataFrame({"city": pd.Categorical(["Köl", "nUl"] * 10)}), [1, 5] * 10)  # of Köln and Ulm
+    (model if name == "estimator" else model.get_booster()).save_model(file := tmp_path / "m.json")
+    file.write_text(json.dumps(json.loads(file.read_text()) | {"version": [3, 2, 0]}))
+    with pytest.raises(ValueError, match="categories of city damaged"):
+        serve(file)
 
 
 def test_xgboost_categories_that_are_cut_within_a_letter_are_refused(tmp_path, serve):
