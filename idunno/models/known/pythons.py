@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Mapping
 from typing import Final
 
@@ -20,6 +21,10 @@ PATTERNS: Final = {
     **dict.fromkeys(("environment.yml", "environment.yaml"), r"^-\s*(?:[\w-]+::)?python\s*([<>=]*\d[\d.,<>* ]*)"),
 }
 """Where each file has its declaration."""
+_REMOVED: Final = """aifc asynchat asyncore audioop cgi cgitb chunk crypt distutils imghdr imp lib2to3 mailcap msilib nis
+nntplib ossaudiodev pipes smtpd sndhdr spwd sunau telnetlib uu xdrlib"""
+STANDARD_MODULES: Final = sys.stdlib_module_names | frozenset(_REMOVED.split())
+"""With those that Python 3.12 and 3.13 have removed. A project that names one means no package."""
 
 
 def declared_in(file: str, text: str) -> str:

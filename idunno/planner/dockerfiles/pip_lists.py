@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 import shlex
-import sys
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -17,6 +16,7 @@ from urllib.parse import quote
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import one_line
+from idunno.models.known.pythons import STANDARD_MODULES
 from idunno.models.requirements import CONSTRAINT
 from idunno.models.requirements.lines import lines_of, name_of
 from idunno.planner.dockerfiles.project import Project
@@ -105,7 +105,7 @@ class PipList:
             self._add_local(one, file.parent / bare.partition("[")[0], file)
         elif name == "sklearn":
             self._correct(f"sklearn in {file} is read as scikit-learn", "scikit-learn")
-        elif name in sys.stdlib_module_names or name in ("pkg-resources", "python"):
+        elif name in STANDARD_MODULES or name in ("pkg-resources", "python"):
             self._correct(f"{name} in {file} is left out: it comes with Python")
         elif name in PLATFORMS and may_apply_on_linux(filter(None, one.markers)):
             self._correct(f"{name} in {file} is left out: it is not for Linux")

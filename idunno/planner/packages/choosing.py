@@ -8,7 +8,6 @@ from __future__ import annotations
 import ast
 import re
 import shlex
-import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -27,6 +26,7 @@ from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.releases import preferences_for
 from idunno.models.kinds.usage import modules_of, used_models
 from idunno.models.known.imports import IMPORTS, MODULES
+from idunno.models.known.pythons import STANDARD_MODULES
 from idunno.models.requirements import CONSTRAINT, FIT, NEVER, OWN_PACKAGES, RELAX
 from idunno.models.requirements.indexes import CUDA_NOTICE, TORCH_NOTE, is_cuda, is_pypi, private, shown
 from idunno.models.requirements.install_options import InstallOptions, read_options
@@ -374,7 +374,7 @@ def _imported(
     paths = [PurePosixPath(one) for one in imports(ast.Module(body, []))]
     names = {str(part) for one in paths for part in (one, *one.parents[:-1])}
     names |= {module for path in models.values() for module in _pickled_modules(path)}
-    return names - own - sys.stdlib_module_names
+    return names - own - STANDARD_MODULES
 
 
 def _add_well_known(draft: StoredList, names: set[str]) -> None:

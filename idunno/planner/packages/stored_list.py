@@ -11,7 +11,6 @@ import hashlib
 import os
 import re
 import shlex
-import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
@@ -24,6 +23,7 @@ from idunno.models import requirements
 from idunno.models.findings import Finding, Gain, Refusal, findings_of
 from idunno.models.kinds.files import FILES_MAX, REQUIREMENTS, model_file
 from idunno.models.kinds.interface import ModelFile
+from idunno.models.known.pythons import STANDARD_MODULES
 from idunno.models.requirements import CONSTRAINT, NEVER, WHEELS, indexes
 from idunno.models.requirements.install_options import InstallOptions
 from idunno.models.requirements.lines import lines_of, name_of
@@ -150,7 +150,7 @@ class StoredList:
         if name == "sklearn":
             self.notes.append(f"sklearn in {file} is read as scikit-learn")
             return Listed("scikit-learn", one.markers)
-        if name in sys.stdlib_module_names or name == "pkg-resources":
+        if name in STANDARD_MODULES or name == "pkg-resources":
             self.notes.append(f"{name} in {file} is left out: it comes with Python")
             return None
         if name in PLATFORMS and not re.search("platform|os_name", "".join(one.markers)):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import posixpath
 import re
-import sys
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
@@ -27,6 +26,7 @@ from idunno.models.known import weights
 from idunno.models.known.credential_files import PRODUCTION_ENV_FILE
 from idunno.models.known.credentials import redacted
 from idunno.models.known.imports import IMPORTS
+from idunno.models.known.pythons import STANDARD_MODULES
 from idunno.planner.packages.choosing import LISTS
 from idunno.planner.projects import scripts, sending, starting
 from idunno.planner.projects.apps import App, json_routes
@@ -234,7 +234,7 @@ def _launch(declared: Declarations, code: CodePaths) -> Launch:
     of_command = [app.command.directory] if app.command and app.command.directory else []
     directory = max([*parents(app.file), *of_command], key=evidence)
     # `import logging` does not mean a package's own logging.py.
-    libraries = {*sys.stdlib_module_names, *IMPORTS, "celery", "redis"}
+    libraries = {*STANDARD_MODULES, *IMPORTS, "celery", "redis"}
     roots = [one.root for one in needs if not one.is_relative and one.name not in libraries]
     path = tuple(dict.fromkeys([base, *python_path, *roots, directory, ""]))
     name = module.removeprefix(f"{base}/").replace("/", ".")

@@ -200,6 +200,12 @@ def test_a_plain_project_gets_a_plain_dockerfile(monkeypatch: pytest.MonkeyPatch
         assert "build-essential" in write({"requirements.txt": line}, python="3.11").text
 
 
+@pytest.mark.parametrize("module", ["sqlite3", "distutils", "imghdr"])
+def test_a_module_that_any_python_has_had_is_no_package(module: str) -> None:
+    written = write({"app.py": f"import {module}\n{FLASK}", "requirements.txt": f"flask\n{module}\n"}, python="3.11")
+    assert module not in written.text
+
+
 def test_a_command_stays_text() -> None:
     command = 'echo "$A" \\\nRUN id <<EOF'
     assert command_of(write(APP, command=command)) == command
