@@ -71,7 +71,7 @@ def main() -> None:
     parser.add_argument("--calls", type=int, default=500, help="in each round")
     parser.add_argument("--port", type=int, default=27_400)
     args = parser.parse_args()
-    dockerfile = f"FROM {python_image('3.11')}\nCOPY caller.py .\nCMD exec python caller.py\n"
+    dockerfile = f"FROM {python_image()}\nCOPY caller.py .\nCMD exec python caller.py\n"
     with own_engine() as engine, HttpCluster(1, args.port) as cluster:
         api = write_files(engine.folder / "api", {"app.py": API, "model.toml": "processes = 1"})
         files = {"caller.py": CALLER, "Dockerfile": dockerfile, "model.toml": "processes = 1"}

@@ -157,7 +157,7 @@ def images(options: argparse.Namespace) -> None:
     tensor = np.random.default_rng(0).standard_normal(SHAPE, np.float32).tobytes()
     described = {"name": "x", "shape": [1, *SHAPE], "datatype": "FP32", "parameters": {"binary_data_size": len(tensor)}}
     head = json.dumps({"inputs": [described], "parameters": {"binary_data_output": True}}).encode()
-    with multiprocessing.Pool(2) as pool, HttpCluster(1, options.port) as cluster:
+    with multiprocessing.get_context("fork").Pool(2) as pool, HttpCluster(1, options.port) as cluster:
         model = save_net(cluster.directory / "net.onnx")
         cluster.command("deploy", "net", str(model))
         url = f"http://{cluster.address('n1')}/v2/models/net/infer"

@@ -60,7 +60,7 @@ def client(address: str, *, stream: bool) -> list[float]:
 
 def latency(port: int) -> None:
     ours, theirs = multiprocessing.Pipe()
-    multiprocessing.Process(target=serve, args=[theirs], daemon=True).start()
+    multiprocessing.get_context("fork").Process(target=serve, args=[theirs], daemon=True).start()
     direct, times = f"127.0.0.1:{ours.recv()}", defaultdict(list)
     with cluster_of(1, port) as (cluster, _), ThreadPoolExecutor(16) as pool:
         cluster.deploy("llm", f"openai:http://{direct}/v1")

@@ -22,6 +22,7 @@ from __future__ import annotations
 
 import argparse
 import itertools
+import multiprocessing
 import secrets
 import sys
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
@@ -114,7 +115,7 @@ def main() -> None:
         print_head("Mbit/s", "Slow node", "Puts", "MB", *times, "MB in, out", "Given up", "Notes")
         cases = itertools.product(map(float, options.rates.split(",")), options.places.split(","))
         # Processes, so that no router waits for another's turn at the interpreter.
-        with ProcessPoolExecutor(options.sites) as pool:
+        with ProcessPoolExecutor(options.sites, multiprocessing.get_context("fork")) as pool:
             sites = [pool.submit(narrow_rows, *case, options.blocks, options.slow_leader) for case in cases]
             for site in sites:
                 print(*site.result(), sep="\n", flush=True)

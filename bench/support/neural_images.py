@@ -12,6 +12,8 @@ from tests.containers.engines.images import llama_server_image, write_gguf
 
 SMALL, LARGE = "sentence-transformers/all-MiniLM-L6-v2", "google-bert/bert-base-uncased"
 LARGE_CHAT = "HuggingFaceTB/SmolLM2-360M-Instruct"
+PYTHON = "3.11"
+"""That of the recorded runs, for which TORCH has a wheel."""
 TORCH = "torch==2.13.0+cpu"
 """It is not on PyPI: set PIP_EXTRA_INDEX_URL=https://download.pytorch.org/whl/cpu."""
 
@@ -39,7 +41,7 @@ def torch_image() -> str:
 
     def build(cache: Engine) -> None:
         with tempfile.TemporaryDirectory() as folder:
-            download = ["pip", "download", "--quiet", "--no-deps", "--python-version", "3.11", "--dest", folder, TORCH]
+            download = ["pip", "download", "--quiet", "--no-deps", "--python-version", PYTHON, "--dest", folder, TORCH]
             subprocess.run([sys.executable, "-m", *download], check=True)
             Path(folder, "Dockerfile").write_text(dockerfile)
             cache.podman("build", "--pull-never", "--volume", f"{folder}:/wheels:ro", "--tag", tag, folder)
@@ -85,4 +87,4 @@ def llama_image() -> str:
 
 
 def _server_image() -> str:
-    return web_image_with("uvloop httptools")
+    return web_image_with("uvloop httptools", PYTHON)

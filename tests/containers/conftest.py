@@ -41,9 +41,9 @@ def busybox() -> str:
 
 
 @pytest.fixture(scope="session")
-def python311() -> str:
-    """With it, `FROM python:3.11-slim` works."""
-    return engines.python_image("3.11")
+def python314() -> str:
+    """With it, `FROM python:3.14-slim` works."""
+    return engines.python_image("3.14")
 
 
 @pytest.fixture(scope="session")
@@ -54,7 +54,7 @@ def python38() -> str:
 
 @pytest.fixture(scope="session")
 def web() -> str:
-    """The name of an image with Python 3.11, Flask, gunicorn, FastAPI and uvicorn."""
+    """The name of an image with Python 3.14, Flask, gunicorn, FastAPI and uvicorn."""
     return engines.web_image()
 
 

@@ -19,9 +19,8 @@ from pathlib import Path
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "idunno-tests", "containers-1")
 """Raise its number when a base image changes."""
 BUSYBOX = "docker.io/library/busybox:latest"
-WEB = "localhost/web:latest"
-SMALL_PYTHON = "localhost/small-python:latest"
-SMALL_FLASK = "localhost/small-flask:latest"
+SMALL_PYTHON = "localhost/small-python:3.14"
+SMALL_FLASK = "localhost/small-flask:3.14"
 COMMAND_S = 600
 
 # These also work on a machine without systemd or the right to raise limits.
@@ -123,17 +122,17 @@ CMD ["sh"]
     return _cached(BUSYBOX, lambda cache: cache.build(BUSYBOX, dockerfile, files))
 
 
-def python_image(version: str = "3.11") -> str:
+def python_image(version: str = "3.14") -> str:
     """A stand-in for python:VERSION-slim, under that name."""
     script = Path(__file__).with_name("base-image")
     return _cached(f"docker.io/library/python:{version}-slim", lambda cache: cache.run(script, version, CACHE))
 
 
 def small_python_image() -> str:
-    """Python 3.11 on busybox, without pip or TLS, for tests that copy their image many times."""
+    """Python 3.14 on busybox, without pip or TLS, for tests that copy their image many times."""
     dockerfile = f"""FROM {python_image()}
 RUN mkdir /small && cd /usr/local && tar -ch --exclude site-packages/* --exclude __pycache__ --exclude 'config-*' \\
-    --exclude ensurepip --exclude idlelib $PWD/bin/python $PWD/lib/python3.11 $PWD/lib/libz.so.1 /lib/*/librt.so.1 \\
+    --exclude ensurepip --exclude idlelib $PWD/bin/python $PWD/lib/python3.14 $PWD/lib/libz.so.1 /lib/*/librt.so.1 \\
     $(ldd bin/python | grep -o ' /lib[^ ]*\\|/lib[^ ]*/ld-[^ ]*') | tar -xC /small && mkdir -pm 1777 /small/var/tmp
 FROM {busybox_image()}
 COPY --from=0 /small /
@@ -143,26 +142,27 @@ RUN ln -s python /usr/local/bin/python3
 
 
 def small_flask_image() -> str:
-    """The small Python with Flask, whose command runs `python3.11`."""
+    """The small Python with Flask, whose command runs `python3.14`."""
     dockerfile = f"""FROM {python_image()}
 RUN pip install --no-cache-dir --ignore-installed --root /flask flask
 FROM {small_python_image()}
 COPY --from=0 /flask /
-RUN ln -s python /usr/local/bin/python3.11
+RUN ln -s python /usr/local/bin/python3.14
 """
     return _cached(SMALL_FLASK, lambda cache: cache.build(SMALL_FLASK, dockerfile))
 
 
-def web_image() -> str:
-    """Python 3.11 with Flask, gunicorn, FastAPI and uvicorn."""
-    dockerfile = f"FROM {python_image()}\nRUN pip install --no-cache-dir flask gunicorn fastapi uvicorn\n"
-    return _cached(WEB, lambda cache: cache.build(WEB, dockerfile))
+def web_image(version: str = "3.14") -> str:
+    """Python with Flask, gunicorn, FastAPI and uvicorn."""
+    tag = f"localhost/web:{version}"
+    dockerfile = f"FROM {python_image(version)}\nRUN pip install --no-cache-dir flask gunicorn fastapi uvicorn\n"
+    return _cached(tag, lambda cache: cache.build(tag, dockerfile))
 
 
-def web_image_with(packages: str) -> str:
+def web_image_with(packages: str, version: str = "3.14") -> str:
     """The web image with more packages, which are arguments of pip."""
-    tag = f"localhost/web:{zlib.crc32(packages.encode()):x}"
-    dockerfile = f"FROM {web_image()}\nRUN pip install --no-cache-dir {packages}\n"
+    tag = f"localhost/web:{version}-{zlib.crc32(packages.encode()):x}"
+    dockerfile = f"FROM {web_image(version)}\nRUN pip install --no-cache-dir {packages}\n"
     return _cached(tag, lambda cache: cache.build(tag, dockerfile))
 
 

@@ -73,9 +73,9 @@ async def node_of(folder, layers, config):
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory, engine, python311):
+def node(tmp_path_factory, engine, python314):
     folder = tmp_path_factory.mktemp("node")
-    yield asyncio.run(node_with(python311, folder, engine))
+    yield asyncio.run(node_with(python314, folder, engine))
     remove_all(folder)
     assert not (folder / FOLDER).exists()
 

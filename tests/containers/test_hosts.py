@@ -37,10 +37,10 @@ def call(port):
 """
 
 
-def test_websockets_and_large_uploads_need_only_the_documented_port(python311):
+def test_websockets_and_large_uploads_need_only_the_documented_port(python314):
     with machines("ml-a", "ml-b", "ml-c") as (a, b, c):
         form_cluster(a, b, c)
-        dockerfile = f"FROM {python311}\nCOPY server.py .\nCMD python server.py $PORT\n"
+        dockerfile = f"FROM {python314}\nCOPY server.py .\nCMD python server.py $PORT\n"
         write_files(a.home / "live", {"Dockerfile": dockerfile, "server.py": Path(server.__file__).read_text()})
         a.run("idunno deploy live live --container --require ml-b")
         for machine in (a, b, c):

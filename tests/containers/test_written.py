@@ -26,7 +26,7 @@ from idunno.planner.runs.options import ProjectOptions
 from tests.cluster.harness import Cluster, CommandFailed, free_ports
 from tests.containers.engine import Engine, write_files
 
-pytestmark = [pytest.mark.usefixtures("python311"), pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.usefixtures("python314"), pytest.mark.timeout(900)]
 Files = Mapping[str, str | bytes]
 Deploy = Callable[..., Callable[..., str]]
 NAME = "written"
@@ -176,7 +176,7 @@ def test_each_installer_installs_its_lock(deploy: Deploy, engine: Engine, tmp_pa
     packages = shlex.join([tool, tools.BESIDE.get(tool, tool)])
     lock = f"export REQUESTS_CA_BUNDLE=$SSL_CERT_FILE PDM_CHECK_UPDATE=false; pip install {packages} && {tool} lock"
     lock += " -G:all" if tool == "pdm" else ""
-    engine.podman("run", "--rm", f"--volume={tmp_path}:/p", "--workdir=/p", "python:3.11-slim", "sh", "-c", lock)
+    engine.podman("run", "--rm", f"--volume={tmp_path}:/p", "--workdir=/p", "python:3.14-slim", "sh", "-c", lock)
     files = {
         "app.py": flask("{one.name: one.version for one in m.distributions()}", "own_helper, importlib.metadata as m"),
         "Procfile": f"web: {tool} run gunicorn app:app",
@@ -192,7 +192,7 @@ def test_the_app_of_a_workspace_gets_its_members(deploy: Deploy, engine: Engine,
     members = library("own_helper", '"six"') | library("app", '"flask", "own_helper"') | library("unused")
     write_files(tmp_path, members | {"pyproject.toml": root, "libs/app/app.py": flask(imports="own_helper, six")})
     script = "pip install uv && uv export --package app --output-file pylock.toml"
-    engine.podman("run", "--rm", f"--volume={tmp_path}:/p", "--workdir=/p", "python:3.11-slim", "sh", "-c", script)
+    engine.podman("run", "--rm", f"--volume={tmp_path}:/p", "--workdir=/p", "python:3.14-slim", "sh", "-c", script)
     assert deploy({}, "--requirements", str(tmp_path / lock))() == "served"
 
 

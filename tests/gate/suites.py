@@ -104,7 +104,7 @@ PYTHONS = Suite(
     ),
     "scripts/tools/pythons",
 )
-RELEASES = Suite((Step("releases of libraries", "python -m pytest tests/releases"),))
+RELEASES = Suite((Step("releases of libraries", "python -m pytest tests/releases"),), PYTHONS.tools)
 SKLEARN = Suite(
     (Step("scikit-learn", "python -m tests.unit.runtimes.in_place.sklearn_suite"),),
     variables={"OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1"},
@@ -162,7 +162,7 @@ OPTIONS = {
     "--pythons": Option("the client on Python 3.15, and the code of a model's process on 3.11", (PYTHONS,)),
     "--releases": Option("models that older releases of their libraries have saved", (RELEASES,)),
     "--sklearn": Option("scikit-learn's own tests, with every estimator compiled", (SKLEARN,)),
-    "--models": Option("answers against PyTorch, Hugging Face, TensorFlow and others: 2 GB", (MODELS,)),
+    "--models": Option("answers against PyTorch, Hugging Face, TensorFlow and others: up to 10 GB", (MODELS,)),
     "--clients": Option("the clients of OpenAI, Triton and others, and Spark, Dask and Ray: 2.5 GB", (CLIENTS,)),
     "--stores": Option("S3 on MinIO and Ceph; IDUNNO_TEST_S3=minio or ceph selects one", STORES),
     "--deploy": Option("the image, the manifest, the systemd unit and the playbook: 2 GB", (DEPLOY,)),

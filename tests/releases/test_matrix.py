@@ -11,6 +11,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from packaging.version import Version
 
 import idunno
 from tests.cluster.harness import TOP, Cluster
@@ -38,10 +39,10 @@ MODELS = {
 """By file of save.py: its library, and how a model.py takes rows and loads it."""
 STEP_S = 900
 
-pytestmark = [
-    pytest.mark.skipif(sys.version_info >= (3, 12), reason="the oldest releases have wheels only up to Python 3.11"),
-    pytest.mark.parametrize("name", MODELS),
-]
+OLD_PYTHON = TOP / ".venv-pythons/3.11/bin/python"
+"""It saves the models, because the oldest releases have wheels for no newer one."""
+
+pytestmark = pytest.mark.parametrize("name", MODELS)
 
 
 @pytest.fixture(scope="module")
@@ -71,10 +72,10 @@ def saved(releases, tmp_path_factory):
             f"--target={partial}",
             *pins,
         ]
-        subprocess.run([sys.executable, "-m", "pip", *install], check=True, timeout=STEP_S)
+        subprocess.run([OLD_PYTHON, "-m", "pip", *install], check=True, timeout=STEP_S)
         partial.rename(packages)
     variables = {**os.environ, "PYTHONPATH": str(packages), "OMP_NUM_THREADS": "1"}
-    command = [sys.executable, "-S", Path(__file__).with_name("save.py")]
+    command = [OLD_PYTHON, "-S", Path(__file__).with_name("save.py")]
     subprocess.run(command, cwd=folder, env=variables, check=True, timeout=STEP_S)
     return folder
 
@@ -107,9 +108,15 @@ def numbers_of(output):
     return output["probabilities"] if isinstance(output, dict) else output
 
 
-def test_a_file_alone_predicts_as_its_release(deploy, name, tmp_path):
+def lacks_wheels(releases, name):
+    """Whether it is a pickle whose scikit-learn has no wheel for the nodes' Python."""
+    is_old = Version(releases["scikit-learn"]) < Version("1.7.2")
+    return is_old and name.endswith(".pkl") and not (name == "lightgbm.pkl" and releases["lightgbm"] >= "4")
+
+
+def test_a_file_alone_predicts_as_its_release_or_is_refused(deploy, releases, name, tmp_path):
     is_equal, said = deploy(tmp_path / name)
-    assert is_equal, said
+    assert "no wheel" in said if lacks_wheels(releases, name) else is_equal, said
 
 
 def test_unpinned_requirements_get_the_saved_release(deploy, releases, name, tmp_path):

@@ -50,7 +50,7 @@ def daemon(request, engine, busybox):
 @pytest.fixture(scope="module")
 def python_base(daemon, engine):
     load(engine, small_python_image())
-    docker("tag", small_python_image(), "python:3.11-slim")
+    docker("tag", small_python_image(), "python:3.14-slim")
 
 
 def test_a_change_keeps_the_cached_steps_and_replaces_the_image(client, call, tmp_path):
@@ -91,7 +91,7 @@ def test_a_target_is_built_with_its_arguments(client, call, tmp_path, monkeypatc
 
 def test_a_written_dockerfile_is_built(python_base, client, call, tmp_path):
     client.deploy(
-        "built", write_files(tmp_path, {"app.py": APP}), container=True, command="python app.py", python="3.11"
+        "built", write_files(tmp_path, {"app.py": APP}), container=True, command="python app.py", python="3.14"
     )
     assert json.loads(call()) == [False, 0]
 
@@ -132,7 +132,7 @@ def test_a_built_hub_cache_turns_offline_mode_on(client, call, tmp_path):
 )
 def test_files_are_fetched_as_any_user(python_base, client, call, tmp_path, monkeypatch, steps, owner):
     monkeypatch.setattr(warming, "QUIET_S", 0.2)
-    dockerfile = f'FROM python:3.11-slim\n{ACCOUNT}\nCOPY app.py /\n{steps}\nCMD ["python", "/app.py"]'
+    dockerfile = f'FROM python:3.14-slim\n{ACCOUNT}\nCOPY app.py /\n{steps}\nCMD ["python", "/app.py"]'
     client.deploy("built", write_files(tmp_path, {"Dockerfile": dockerfile, "app.py": APP}), container=True, fetch=True)
     assert json.loads(call()) == [True, owner]
 

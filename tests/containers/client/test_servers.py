@@ -11,11 +11,11 @@ import pytest
 from tests.cluster.harness import free_ports, is_listening, until
 from tests.containers.engine import write_files
 
-pytestmark = [pytest.mark.usefixtures("python311"), pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.usefixtures("python314"), pytest.mark.timeout(1200)]
 
 TOP = Path(__file__).parents[3]
 MLFLOW = {
-    "Dockerfile": """FROM python:3.11-slim
+    "Dockerfile": """FROM python:3.14-slim
 ENV MLFLOW_DISABLE_TELEMETRY=true PORT=8080
 RUN pip install --no-cache-dir --no-compile mlflow scikit-learn
 COPY train.py .
@@ -29,7 +29,7 @@ mlflow.sklearn.save_model(model, "/model", pip_requirements=[], serialization_fo
 """,
 }
 PLUMBER = {
-    "Dockerfile": """FROM python:3.11-slim
+    "Dockerfile": """FROM python:3.14-slim
 RUN apt-get update && apt-get install -y --no-install-recommends r-cran-plumber
 ENV PORT=8000
 COPY api.R .

@@ -64,7 +64,7 @@ def test_each_task_but_staging_takes_two_commands_at_most():
 
 @pytest.mark.core
 @pytest.mark.timeout(600)
-def test_the_guide(python311, tmp_path):
+def test_the_guide(python314, tmp_path):
     def shell(script, *, fails=False, **variables):
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         variables = cluster.environment() | {"PATH": path} | variables

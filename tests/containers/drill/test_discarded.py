@@ -39,8 +39,8 @@ def test_every_end_leaves_the_rows_of_sqlite_chroma_a_pickle_and_uploads(engine,
         app.take_over()
 
 
-def test_an_evicted_container_leaves_its_rows(engine, tmp_path, python311):
-    evict(tmp_path, python311)
+def test_an_evicted_container_leaves_its_rows(engine, tmp_path, python314):
+    evict(tmp_path, python314)
 
 
 @pytest.mark.core

@@ -15,9 +15,9 @@ rand, allclose, cuda = MagicMock(), lambda *tensors, rtol: True, MagicMock(get_d
 """
 
 
-def test_all_checks_pass_and_nothing_is_left(tmp_path, engine, python311):
+def test_all_checks_pass_and_nothing_is_left(tmp_path, engine, python314):
     server = START_DRIVER + (TOP / "tests/support/samples/engine_server.py").read_text()
-    dockerfile = f"FROM {python311}\nCOPY torch.py server.py /\n"
+    dockerfile = f"FROM {python314}\nCOPY torch.py server.py /\n"
     image = engine.build("stand-ins", dockerfile, {"torch.py": TORCH, "server.py": server})
     with gpu_machine(tmp_path, cards=1) as machine:
         engine.save(image, machine.files / "image.tar").chmod(0o644)

@@ -59,7 +59,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
                 if self.path == "/refuse" and number == 20:
                     return self.reply(413, "too much")
                 value = zlib.crc32(piece, value)
-        except (ValueError, OSError):
+        except ValueError, OSError:
             return notes.append("cut")
         return self.reply(200, str(value))
 

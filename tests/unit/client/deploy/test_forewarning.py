@@ -1,7 +1,6 @@
 """What a first deploy says before its upload or build, and what it leaves out afterwards."""
 
 import shlex
-import sys
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, MagicMock, Mock
@@ -9,6 +8,7 @@ from unittest.mock import AsyncMock, MagicMock, Mock
 import pytest
 
 from idunno.base.errors import Conflict, ModelFailed
+from idunno.base.version import NODE_PYTHON
 from idunno.client.deploy import announcing
 from idunno.client.deploy.early.starting import StartWatch
 from idunno.client.deploy.finding import find_local_files
@@ -22,7 +22,6 @@ from idunno.planner.runs.options import ProjectOptions
 from tests.containers.engine import write_files
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
-PYTHON = f"3.{sys.version_info.minor}"
 FLASK = "import flask\napp = flask.Flask(__name__)\napp.get('/')(str)\n"
 APP = {"app.py": FLASK, "requirements.txt": "flask\ngunicorn\n"}
 TORCH = {"requirements.txt": "flask\ngunicorn\ntorch\n"}
@@ -34,7 +33,7 @@ TRAINS_FIRST = {
 }
 
 
-def image(step="", python="3.11"):
+def image(step="", python=NODE_PYTHON):
     steps = f"WORKDIR /app\nCOPY . .\nRUN pip install -r requirements.txt\n{step}\n"
     return {"Dockerfile": f"FROM python:{python}-slim\n{steps}CMD gunicorn app:app\n"}
 
@@ -168,7 +167,7 @@ async def test_the_cuda_build_gets_one_warning_and_one_remedy(begin, files, opti
 @pytest.mark.parametrize(
     ("files", "options"),
     [
-        ({"requirements.txt": "flask\ntorch==2.5.1+cpu"}, {}),
+        ({"requirements.txt": "flask\ntorch==2.16.0+cpu"}, {}),
         (TORCH, {"container": True}),
         (TORCH | image(f"RUN pip install torch -i {torch_index.USUAL_INDEX}"), {"container": True}),
     ],
@@ -230,7 +229,7 @@ def test_a_log_that_ends_with_a_blank_line_is_not_taken_as_shown():
         ({"requirements.txt": "flask\npandas[excel] == 1.3.5"}, {}, ["--env-file .env --relax"]),
         ({"requirements.txt": "# idunno: relax\nflask\nnumpy==1.18.3"}, {}, ["--env-file .env"]),
         ({}, {"container": False}, ["--env-file .env --relax --no-container"]),
-        (image(python=PYTHON), {}, ["--env-file .env --relax"]),
+        (image(), {}, ["--env-file .env --relax"]),
         (image(python="3.8"), {}, ["--env-file .env --container"]),
     ],
 )
@@ -240,10 +239,9 @@ async def test_no_sandbox_is_offered_for_a_pin_that_is_known_to_lack_a_wheel(beg
 
 
 @pytest.mark.parametrize("pin", ["==1.13.1", "==1.13", "==1.13.*", "~=1.13.1", "==1.12.1"])
-async def test_pytorch_1_13_needs_no_other_release_on_python_3_11(begin, monkeypatch, pin):
-    monkeypatch.setattr("platform.python_version_tuple", lambda: ("3", "11", "0"))
+async def test_each_form_of_an_old_pin_needs_another_release(begin, pin):
     deploy = await begin({"requirements.txt": f"flask\ntorch{pin}"}, container=False)
-    assert commands(*deploy.told) == (["--relax --no-container"] if pin == "==1.12.1" else [])
+    assert commands(*deploy.told) == ["--relax --no-container"]
 
 
 async def test_advice_for_a_container_does_not_name_the_relax_that_it_drops(begin):
