@@ -89,7 +89,7 @@ def _readable_annotations(code: FunctionType) -> Iterator[None]:
     with ExitStack() as restoring:
         try:
             annotationlib.get_annotations(code)
-        except NameError:
+        except Exception:  # noqa: BLE001 - an annotation is any expression; other errors recur below
             restoring.callback(setattr, code, "__annotate__", code.__annotate__)
             code.__annotations__ = annotationlib.get_annotations(code, format=annotationlib.Format.STRING)
         yield
