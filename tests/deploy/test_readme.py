@@ -40,11 +40,27 @@ def user_environment(home, venv):
     }
 
 
-@pytest.mark.parametrize("source", [wheel, git_url])
-def test_the_examples_print_what_the_readme_shows(source, tmp_path):
+@pytest.fixture(autouse=True)
+def _free_port():
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         probe.bind(("127.0.0.1", 8000))  # else the examples would ask somebody else's server
+
+
+def test_the_first_block_answers_where_python3_is_newer_than_that_of_nodes(tmp_path):
+    subprocess.run([TOP / "scripts/tools/pythons"], check=True)
+    subprocess.run(["git", "clone", "--quiet", TOP, tmp_path / "clone"], check=True)
+    install, request = re.findall(r"```bash\n(.*?)```", README, re.DOTALL)[:2]
+    script = f"python3 --version\ntrap 'idunno down' EXIT\n{install}{request}"
+    user = {"env": user_environment(tmp_path, TOP / ".venv-pythons/3.15"), "cwd": tmp_path / "clone", "timeout": 900}
+    done = subprocess.run(["bash", "-euc", script], capture_output=True, text=True, **user)
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.startswith("Python 3.15.")
+    assert any(matches(request.rpartition("# ")[2].strip(), line) for line in done.stdout.splitlines()), done.stdout
+
+
+@pytest.mark.parametrize("source", [wheel, git_url])
+def test_the_examples_print_what_the_readme_shows(source, tmp_path):
     venv, home = tmp_path / "venv", tmp_path / "home"
     home.mkdir()
     user = {"env": user_environment(home, venv), "cwd": home, "timeout": 900}
