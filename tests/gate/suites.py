@@ -126,7 +126,6 @@ CLIENTS = Suite(
     "scripts/tools/clients",
     {
         "PATH": "$PATH:$PWD/.venv-clients/llama.cpp/bin",
-        "NODE_PATH": "$PWD/.venv-clients/node_modules",
         "IDUNNO_PYTHON": sys.executable,
     },
 )

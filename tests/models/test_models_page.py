@@ -158,9 +158,12 @@ def test_a_runtime_of_mlserver(cluster, address):
         assert post(address, "/models/scaled", row)["outputs"] == [[[10], [20]]]
 
 
-def test_torchserve(compare):
+def test_torchserve(compare, monkeypatch):
     from_hub("timm/resnet18.a1_in1k", "*.safetensors")
     torch, steps = pytest.importorskip("torch"), pytest.importorskip("torchvision.transforms")
+    # The page needs a release before 2.16, in which these were public.
+    for module, name in (("_trace", "trace"), ("_serialization", "save"), ("_serialization", "load")):
+        monkeypatch.setattr(torch.jit, name, getattr(pytest.importorskip(f"torch.jit.{module}"), name), raising=False)
     images = photos("holiday")
     write(Path(), {"photos.requirements.txt": ""})
     model = follow("integrations/other-servers.md", "TorchServe")["model"]
