@@ -83,6 +83,8 @@ def open_session(model: str | bytes, options: Any, cpu_nodes: list[str]) -> Any:
     import onnxruntime as ort
 
     devices = [device for device in ort.get_ep_devices() if device.ep_name == PROVIDER]
+    # With the process's shared allocators, the plug-in gives wrong outputs from its release 0.5 on.
+    options.add_session_config_entry("session.use_env_allocators", "0")
     # Without robustness, an index in a request could read memory outside its tensor.
     options.add_provider_for_devices(devices[:1], {"enableRobustness": "1", "forceCpuNodeNames": "\n".join(cpu_nodes)})
     return ort.InferenceSession(model, options, enable_fallback=0)
