@@ -62,7 +62,7 @@ class User:
     def __init__(self, folder, stack):
         self.folder, self._stack = folder, stack
         self.port, self.job = free_ports(2), ""
-        for name in ("scripts", "examples", "idunno"):
+        for name in ("scripts", "examples", "idunno", ".python-version"):
             (folder / name).symlink_to(TOP / name)
         venv = installed_venv(folder)
         (folder / ".venv").symlink_to(venv)
