@@ -90,6 +90,20 @@ async def abandon(*tasks: asyncio.Future[Any]) -> None:
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
+async def outcome_of(shared: asyncio.Future[T]) -> T:
+    """Wait for work that goes on if the caller is cancelled. Unlike `asyncio.shield`, this logs no
+    error that comes after that, so it is for work whose errors are expected."""
+    if not shared.done():
+        shared.add_done_callback(_retrieve)
+        await asyncio.wait([shared])
+    return shared.result()
+
+
+def _retrieve(done: asyncio.Future[Any]) -> None:
+    if not done.cancelled():
+        done.exception()
+
+
 async def for_each(items: Collection[T], work: Callable[[T], Awaitable[None]], at_once: int) -> None:
     """Raises the first error, when all other work has ended."""
     remaining = iter(items)

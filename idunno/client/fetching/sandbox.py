@@ -14,7 +14,7 @@ import msgspec
 
 from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.base.ids import without_login
-from idunno.base.tasks import end
+from idunno.base.tasks import end, outcome_of
 from idunno.base.text import escaped, some_of
 from idunno.client.connection.package_cache import locked_cache
 from idunno.client.fetching.sandbox_files import added_to, changed_in, entries_in
@@ -213,7 +213,7 @@ class SandboxedProject:
     async def stop(self) -> str:
         if not self._ending.done():
             self._orders.write(b"\n")
-        return await asyncio.wait_for(asyncio.shield(self._ending), STOP_S)
+        return await asyncio.wait_for(outcome_of(self._ending), STOP_S)
 
     async def _stop_helper(self) -> None:
         self._orders.close()

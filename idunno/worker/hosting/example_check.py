@@ -10,6 +10,7 @@ import asyncio
 from typing import Final
 
 from idunno.base.errors import IdunnoError
+from idunno.base.tasks import outcome_of
 from idunno.models.signature import Signature, encode
 from idunno.scheduler.api.example_check import REQUEST_BYTES_MAX, STEP_BYTES_MAX, STEP_S, ExampleAnswer, ExampleStep
 from idunno.worker.hosting.replays import VersionRefused
@@ -29,7 +30,7 @@ class ExampleCheck:
             return None
         answer: asyncio.Future[ExampleAnswer | None] = asyncio.get_running_loop().create_future()
         self._steps.put_nowait((step, answer))
-        return await asyncio.shield(answer)
+        return await outcome_of(answer)
 
     async def run(self, runner: Runner, signature: Signature | None) -> None:
         """Serve steps until the verdict. The caller must then end the process, because it has seen

@@ -29,6 +29,7 @@ from idunno.base import tasks
 from idunno.base.disk import Buffer, Disk, File, opened
 from idunno.base.errors import Corrupt, Exhausted, IdunnoError, NotFound
 from idunno.base.ids import BlockId, check_file_name
+from idunno.base.tasks import outcome_of
 from idunno.base.times import slow_link_s
 from idunno.coordinator.state_machine.schema.records import Block
 from idunno.sdfs.client.file_client import FileClient
@@ -183,7 +184,7 @@ class Cache:
         try:
             if entry.fetch is not None:
                 # A caller that is cancelled must not cancel the fetch for the others.
-                await asyncio.shield(entry.fetch)
+                await outcome_of(entry.fetch)
         except BaseException:
             self._release(entry)
             raise

@@ -17,6 +17,7 @@ from typing import IO, Final
 from obstore.store import S3Store
 
 from idunno.base.errors import InvalidArgument, PermissionDenied
+from idunno.base.tasks import outcome_of
 from idunno.client.jobs.connectors import Progress, Source, Target
 from idunno.client.jobs.results import JobResults
 from idunno.connectors.registry import connector_of
@@ -126,7 +127,7 @@ async def upload(bucket: Bucket, file: IO[bytes], progress: Progress | None) -> 
         content = parts() if size > part_bytes else await asyncio.to_thread(file.read)
         putting = asyncio.ensure_future(store.put_async(bucket.key, content, chunk_size=part_bytes, max_concurrency=1))
         try:
-            await asyncio.shield(putting)
+            await outcome_of(putting)
         except asyncio.CancelledError:
             is_cancelled = True
             with suppress(TimeoutError):  # the cancellation is what the caller must see

@@ -17,7 +17,7 @@ from typing import BinaryIO, Final
 from msgspec.structs import replace
 
 from idunno.base.errors import ConnectionLost, DeadlineExceeded, IdunnoError, Incompatible, TooLarge, Unconfirmed
-from idunno.base.tasks import abandon
+from idunno.base.tasks import abandon, outcome_of
 from idunno.client.connection.base import Base
 from idunno.features.exec import api
 from idunno.features.exec.api import ExecRequest, ExecResult
@@ -131,7 +131,7 @@ async def _read(file: BinaryIO, woken: int, waker: int) -> bytes:
 
     reading = _in_own_thread(read)
     try:
-        return await asyncio.shield(reading)
+        return await outcome_of(reading)
     except asyncio.CancelledError:
         os.write(waker, b"\n")
         await asyncio.wait([reading], timeout=WAKE_S)
