@@ -1,7 +1,7 @@
 # `python -m idunno` is the command `idunno`.
 from __future__ import annotations
 
-from idunno.cli.main import main
+from idunno.cli.main import start
 
 if __name__ == "__main__":
-    main()
+    start()

@@ -42,7 +42,7 @@ parts = [kind.from_pretrained("/weights") for kind in (transformers.AutoTokenize
 APP = "import fastapi\napp = fastapi.FastAPI()\n"
 # The command, which at its end prints its peak memory in kB, and all bytes that it sent to nodes.
 MEASURED = """
-import atexit, runpy, sys
+import atexit, sys
 from idunno.wire.connection import Wire
 
 sent, flush = [], Wire.flush
@@ -54,7 +54,8 @@ def report():
     print(peak, sum(sent), file=sys.stderr)
 Wire.flush = counted
 atexit.register(report)
-runpy.run_module("idunno", run_name="__main__")
+from idunno.cli.main import main
+main()
 """
 
 

@@ -25,9 +25,10 @@ from tests.connectors import seaweed
 
 # A child of this process would report this one's peak memory, if that is larger.
 MEASURED = """
-import atexit, runpy, sys
+import atexit, sys
 atexit.register(lambda: print(*(line for line in open("/proc/self/status") if "VmHWM" in line), file=sys.stderr))
-runpy.run_module("idunno", run_name="__main__")
+from idunno.cli.main import main
+main()
 """
 
 

@@ -8,11 +8,31 @@
 #         overwritten by our messages.
 from __future__ import annotations
 
+import atexit
 import gc
 import io
 import os
 import sys
 from typing import NoReturn
+
+
+def start() -> NoReturn:
+    """Run `main` as the whole program. The process ends after the other threads and `atexit`
+    functions, but before Python takes its modules apart, which is a tenth of a short command."""
+    statuses: list[int] = []
+
+    @atexit.register  # the first one runs last
+    def leave() -> None:
+        if statuses:
+            drop_unwritten_output()
+            os._exit(statuses[0])
+
+    try:
+        main()
+    except SystemExit as ending:
+        if isinstance(ending.code, int):
+            statuses.append(ending.code)
+        raise
 
 
 def main() -> NoReturn:

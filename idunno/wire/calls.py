@@ -62,8 +62,7 @@ class Actor:
         return self.role.rank >= access.rank
 
 
-@dataclass(frozen=True, slots=True)
-class Peer:
+class Peer(msgspec.Struct, frozen=True):
     """The other end of a connection, as the roster (or the Unix socket's credentials) identifies
     it."""
 
@@ -74,8 +73,7 @@ class Peer:
     is_gateway: bool = False  # the node's gateway, which acts for a caller over HTTP
 
 
-@dataclass(frozen=True, slots=True)
-class Method[Q: msgspec.Struct, A: msgspec.Struct]:
+class Method[Q: msgspec.Struct, A: msgspec.Struct](msgspec.Struct, frozen=True):
     """A remote method: its name on the wire ("file.begin"), its message types, and the least role
     that may call it."""
 
@@ -105,8 +103,7 @@ class Empty(msgspec.Struct, frozen=True):
     """A message without content."""
 
 
-@dataclass(frozen=True, slots=True)
-class Item:
+class Item(msgspec.Struct, frozen=True):
     """One item of a stream: a small `note` (MessagePack or empty) and a body of at most
     BODY_BYTES_MAX. An item that is larger than the other side accepts arrives as several."""
 
@@ -114,8 +111,7 @@ class Item:
     body: bytes | memoryview = b""
 
 
-@dataclass(frozen=True, slots=True)
-class Reply[A: msgspec.Struct]:
+class Reply[A: msgspec.Struct](msgspec.Struct, frozen=True):
     """A response with a body. A handler without a body returns the response itself."""
 
     response: A

@@ -11,7 +11,6 @@ import asyncio
 import contextlib
 import os
 import secrets
-import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
@@ -101,6 +100,8 @@ class Backups(Base):
         >>> await cluster.snapshot("backup.idunno", passphrase="correct horse battery")
         >>> await cluster.snapshot("s3://backups/idunno")
         """
+        import tempfile
+
         from idunno.features.volumes.client.notices import refresh_copies
 
         if passphrase is not None:

@@ -9,8 +9,7 @@ from __future__ import annotations
 import os
 import re
 import time
-import zipfile
-from typing import IO, Any, Final
+from typing import IO, TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -20,6 +19,9 @@ from idunno.base.version import VERSION
 from idunno.client.admin.backups import private
 from idunno.client.connection.base import Base
 from idunno.coordinator.api import DUMP, Dump, Dumped, DumpPart
+
+if TYPE_CHECKING:
+    import zipfile
 
 DUMP_S: Final = 60.0
 """The state machine takes at most 20 s, and each group of nodes that is called at once 8 s."""
@@ -58,6 +60,8 @@ class Dumps(Base):
             raise Unavailable(f"the dump was cut off: {error}; nothing was written, try again") from error
 
     async def _write_dump(self, file: IO[bytes]) -> DumpMade:
+        import zipfile
+
         deadline = self._deadline(DUMP_S)
         with zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as archive:
             async with self.session.open(DUMP, Dump(), timeout_s=deadline.left_s("dump")) as stream:

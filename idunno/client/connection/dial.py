@@ -21,7 +21,6 @@ from __future__ import annotations
 import asyncio
 import os
 import secrets
-import shutil
 import ssl
 from pathlib import Path
 
@@ -183,6 +182,8 @@ def _logins_of(at_home: Path, name: str, ca_pem: bytes) -> list[Path]:
 
 def logout(address: str, at_home: Path) -> Login:
     """Delete the login for `address`, with its key. Raises NotFound, OSError."""
+    import shutil
+
     found = {about.address: about for about in logins(at_home)}
     if address not in found:
         known = f"you have logged in to {', '.join(found)}" if found else "you have not logged in to any cluster"
@@ -230,6 +231,8 @@ async def _enrolled(host: str, port: int, context: ssl.SSLContext, request: Enro
 
 
 def _keep(directory: Path, files: dict[str, bytes]) -> None:
+    import shutil
+
     directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     tag = secrets.token_hex(6)
     new, old = directory.with_name(f".{tag}.new"), directory.with_name(f".{tag}.old")

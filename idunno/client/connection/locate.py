@@ -18,7 +18,6 @@ import os
 import re
 import shlex
 from collections.abc import Mapping
-from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -46,16 +45,14 @@ _ALMOST_ADDRESS: Final = re.compile(r"[a-z]+://([^/:]+).*|(localhost|[0-9]+(?:\.
 _LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
 
 
-@dataclass(frozen=True, slots=True)
-class SocketEndpoint:
+class SocketEndpoint(msgspec.Struct, frozen=True):
     """A node on this machine that is reached by its Unix socket."""
 
     path: Path
     label: str
 
 
-@dataclass(frozen=True, slots=True)
-class TcpEndpoint:
+class TcpEndpoint(msgspec.Struct, frozen=True):
     host: str
     port: int
     label: str
@@ -64,8 +61,7 @@ class TcpEndpoint:
 type Endpoint = SocketEndpoint | TcpEndpoint
 
 
-@dataclass(frozen=True, slots=True)
-class Place:
+class Place(msgspec.Struct, frozen=True):
     """What WHERE means: the endpoints, in the order of their names. `login` is the directory with
     the certificate for TCP endpoints."""
 

@@ -14,7 +14,6 @@ import contextlib
 import errno
 import os
 import secrets
-import shutil
 import stat
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from pathlib import Path, PurePosixPath
@@ -187,6 +186,8 @@ class _Place:
                 os.close(directory)
 
     def _give_name(self, content: int, name: Path, directory: int) -> None:
+        import shutil
+
         self._named = True
         entry = f"/proc/self/fd/{content}"
         try:

@@ -1,7 +1,6 @@
 # Temporary copies of what is in an object store.
 from __future__ import annotations
 
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -15,12 +14,17 @@ from idunno.connectors.registry import connector_of
 from idunno.models.hosted.web import WEB
 
 if TYPE_CHECKING:
+    import tempfile
+
+if TYPE_CHECKING:
     from idunno.models.kinds import FoundModel
 
 
 @contextmanager
 def local_copy(url: str, folder: tempfile.TemporaryDirectory[str] | None = None) -> Iterator[Path]:
     """A folder that stands for `url`, also in the block's errors. It is deleted after the block."""
+    import tempfile
+
     with folder or tempfile.TemporaryDirectory(prefix="idunno-") as name:
         try:
             yield Path(name)

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import tempfile
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
 from contextlib import aclosing, asynccontextmanager, closing
@@ -228,6 +227,8 @@ async def _fetched(client: Base, run: Sequence[OutputInfo], deadline: Deadline) 
 
 async def fetch_part(client: Base, part: OutputInfo, deadline: Deadline) -> IO[bytes]:
     """One part's content, at its beginning."""
+    import tempfile
+
     file = tempfile.SpooledTemporaryFile(SPOOL_BYTES)  # noqa: SIM115 - handed to the caller
     try:
         await get_file(client, part.name, sink_of(file), deadline=deadline)

@@ -9,9 +9,6 @@
 from __future__ import annotations
 
 import os
-import shutil
-import tempfile
-import zipfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from types import MappingProxyType
@@ -162,6 +159,9 @@ def is_array(value: Any) -> bool:
 
 
 def _zip(members: Sequence[tuple[str, Path]], comments: Mapping[str, str] = MappingProxyType({})) -> IO[bytes]:
+    import shutil
+    import zipfile
+
     def write(file: IO[bytes]) -> None:
         with zipfile.ZipFile(file, "w", zipfile.ZIP_STORED) as archive:
             if comments:
@@ -189,6 +189,8 @@ def _raise(error: OSError) -> None:
 
 def packed(write: Callable[[IO[bytes]], None]) -> IO[bytes]:
     """A new temporary file with what `write` writes, at its beginning."""
+    import tempfile
+
     file = tempfile.TemporaryFile()  # noqa: SIM115 - handed to the caller
     try:
         write(file)

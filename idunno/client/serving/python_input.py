@@ -12,7 +12,6 @@ import io
 import logging
 import math
 import os
-import zipfile
 from collections.abc import Iterable, Mapping, Sequence, Set
 from functools import lru_cache
 from itertools import islice
@@ -146,6 +145,8 @@ def _kind_of_content(content: bytes | bytearray | memoryview) -> str:
 
 def _pack_images(items: Sequence[Any]) -> tuple[IO[bytes], str]:
     """An archive of images. Each is named by its index in the list."""
+    import zipfile
+
     for place, item in enumerate(items):
         if not (_is_image(item) or isinstance(item, bytes)):
             raise InvalidArgument(
@@ -279,6 +280,8 @@ def _pack_mapping(data: Mapping[Any, Any], signature: Signature | None) -> tuple
 
 def _write_arrays(file: IO[bytes], arrays: Mapping[str, Any]) -> None:
     """As numpy.savez does, for any names."""
+    import zipfile
+
     import numpy
 
     with zipfile.ZipFile(file, "w", zipfile.ZIP_STORED) as archive:

@@ -2,7 +2,6 @@
 from __future__ import annotations
 
 import heapq
-import shutil
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
@@ -38,6 +37,8 @@ NAME_WIDTH_MAX: Final = 28
 def trace(what: str, every: bool) -> None:
     """Draw a timeline of a job or request. JOB is a job id, and REQUEST the X-Request-Id header of
     a response. A W3C trace id shows everything in that trace."""
+    import shutil
+
     response = work(lambda cluster: cluster.trace(what))
 
     def show() -> None:

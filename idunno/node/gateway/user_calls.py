@@ -11,7 +11,7 @@ import logging
 import math
 import socket
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
+from copy import replace
 from typing import Any, Final
 
 from idunno.base.errors import IdunnoError, Unauthenticated

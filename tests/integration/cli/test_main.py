@@ -126,3 +126,22 @@ def test_what_an_encoding_lacks_is_shown_by_its_number_and_json_is_utf_8(tmp_pat
         [sys.executable, "-c", program, "say", "--json"], capture_output=True, env=environ, timeout=60
     )
     assert document.stdout.decode() == '"nö码"\n'
+
+
+@pytest.mark.slow
+def test_the_quick_end_keeps_the_status_and_waits_for_threads_and_exit_functions() -> None:
+    program = """
+import atexit, sys, threading
+from idunno.cli import main
+
+def command():
+    atexit.register(print, "function")
+    threading.Thread(target=lambda: (threading.main_thread().join(), print("thread"))).start()
+    sys.exit(3)
+
+main.main = command
+main.start()
+"""
+    buffered = {name: value for name, value in os.environ.items() if name != "PYTHONUNBUFFERED"}
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, env=buffered, timeout=60)
+    assert (done.returncode, done.stdout) == (3, "thread\nfunction\n")

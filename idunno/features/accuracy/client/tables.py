@@ -5,8 +5,6 @@
 from __future__ import annotations
 
 import os
-import shutil
-import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from decimal import Decimal
@@ -33,6 +31,9 @@ Columns = dict[str, list[Any]]
 
 def read(data: Any) -> Columns:
     """Raises InvalidArgument, OSError."""
+    import shutil
+    import tempfile
+
     if isinstance(data, (str, os.PathLike)):
         Path(data).stat()  # for the usual error
         return _of_file(os.fspath(data))
