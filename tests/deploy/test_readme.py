@@ -51,7 +51,7 @@ def test_the_first_block_answers_where_python3_is_newer_than_that_of_nodes(tmp_p
     subprocess.run([TOP / "scripts/tools/pythons"], check=True)
     subprocess.run(["git", "clone", "--quiet", TOP, tmp_path / "clone"], check=True)
     install, request = re.findall(r"```bash\n(.*?)```", README, re.DOTALL)[:2]
-    script = f"python3 --version\ntrap 'idunno down' EXIT\n{install}{request}"
+    script = f"python3 --version\ntrap 'idunno down >&2' EXIT\n{install}{request}"
     user = {"env": user_environment(tmp_path, TOP / ".venv-pythons/3.15"), "cwd": tmp_path / "clone", "timeout": 900}
     done = subprocess.run(["bash", "-euc", script], capture_output=True, text=True, **user)
     assert done.returncode == 0, done.stderr
