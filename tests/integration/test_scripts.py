@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from idunno.base.version import NODE_PYTHON
 from idunno.node.directory.identity import Identity, new_node_id, write_identity
 from tests.integration.base.installing.support import BASH, link_programs, run, write_programs
 
@@ -21,6 +22,7 @@ def venv(tmp_path: Path) -> Path:
     """As `scripts/environment` leaves it."""
     programs = tmp_path / "venv" / "bin"
     programs.mkdir(parents=True)
+    (programs.parent / f"lib/python{NODE_PYTHON}").mkdir(parents=True)
     for name, code in (("python", ":"), ("idunno", 'echo "$@" >&2')):
         (programs / name).write_text(f"#!/bin/sh\n{code}\n")
         (programs / name).chmod(0o755)
