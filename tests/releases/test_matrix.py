@@ -108,18 +108,19 @@ def numbers_of(output):
     return output["probabilities"] if isinstance(output, dict) else output
 
 
-def lacks_wheels(releases, name):
-    """Whether it is a pickle whose scikit-learn has no wheel for the nodes' Python."""
-    is_old = Version(releases["scikit-learn"]) < Version("1.7.2")
-    return is_old and name.endswith(".pkl") and not (name == "lightgbm.pkl" and releases["lightgbm"] >= "4")
+def lacks_wheels(releases):
+    """Whether their scikit-learn has no wheel for the nodes' Python."""
+    return Version(releases["scikit-learn"]) < Version("1.7.2")
 
 
 def test_a_file_alone_predicts_as_its_release_or_is_refused(deploy, releases, name, tmp_path):
     is_equal, said = deploy(tmp_path / name)
-    assert "no wheel" in said if lacks_wheels(releases, name) else is_equal, said
+    assert "no wheel" in said if lacks_wheels(releases) and name.endswith(".pkl") else is_equal, said
 
 
-def test_unpinned_requirements_get_the_saved_release(deploy, releases, name, tmp_path):
+def test_unpinned_requirements_get_the_saved_release(deploy, releases, name, tmp_path, request):
+    if lacks_wheels(releases) and (name, releases["lightgbm"]) != ("lightgbm.txt", "4.3.0"):
+        request.applymarker(pytest.mark.xfail(strict=True, reason="the model needs an older Python than the node's"))
     package = next(package for package in releases if package.startswith(MODELS[name][0]))
     (tmp_path / "requirements.txt").write_text(f"{package}\nscikit-learn>=1\npandas\n")
     is_equal, said = deploy(tmp_path)
