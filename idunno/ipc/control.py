@@ -78,6 +78,7 @@ class Load(msgspec.Struct, frozen=True, tag="load"):
     keyless_ports: tuple[int, ...] = ()
     likely_target: str = ""
     timeouts: TimeoutSettings = NO_TIMEOUTS
+    is_checked: bool = False  # the version serves only if it gives its deployer's expected outputs
 
     @property
     def may_write(self) -> bool:

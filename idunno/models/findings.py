@@ -50,7 +50,6 @@ class Gain(StrEnum):
 
     OWN_SERVER = "its own server"
     PYTHON = "its own Python"
-    NEWER_PYTHON = "a newer Python"
     OLDER_PYTHON = "an older Python"
     SYSTEM_PACKAGES = "system packages"
     ANY_PACKAGES = "packages from any source"
@@ -84,7 +83,7 @@ class Remedy(msgspec.Struct, frozen=True, omit_defaults=True):
     release: bool = False
     fetch_only: tuple[str, ...] = ()
     first_script: str = ""  # of the project, which `--command` runs before the server
-    python: str = ""  # of an image that idunno writes the Dockerfile for
+    python: str = ""  # of the sandbox, or of an image that idunno writes the Dockerfile for
 
 
 class Offer(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -40,8 +40,14 @@ class SavedObject(msgspec.Struct, frozen=True):
 def of_folder(folder: Path) -> SavedObject | None:
     """None for a model that was deployed from files. Raises InvalidArgument."""
     try:
-        return msgspec.json.decode((folder / NAME).read_bytes(), type=SavedObject)
+        return decode((folder / NAME).read_bytes())
     except FileNotFoundError:
         return None
+
+
+def decode(content: bytes) -> SavedObject:
+    """Raises InvalidArgument."""
+    try:
+        return msgspec.json.decode(content, type=SavedObject)
     except msgspec.DecodeError as error:
         raise InvalidArgument(f"{NAME} is damaged ({error}): deploy the object again") from None

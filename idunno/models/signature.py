@@ -201,6 +201,8 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     port: int = 0  # on which its container has answered at its first load
     findings: tuple[str, ...] = ()  # internal: as JSON, the warnings and differences that a setting may end
     token_limit: str = ""  # the field in which its servers take a chat's limit of tokens; "": max_tokens
+    python: str = ""  # on which it runs, such as "3.12"; "": that of its image, or no worker of 0.9.0 has set it up
+    why_python: str = ""  # a clause that follows "because"
 
     @property
     def has_container(self) -> bool:

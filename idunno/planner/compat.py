@@ -28,7 +28,6 @@ _VOLUMES: Final = re.compile(r"`idunno config NAME((?: --volume (?:'[^']*'|[^\s'
 # What a node sends.
 _GAINS_OF_FAILURES: Final = {
     Gain.PYTHON: r"the project declares Python| is for Python .*, but the worker has| saved with \S+ \S+, but",
-    Gain.NEWER_PYTHON: r": SyntaxError: ",
     Gain.SYSTEM_PACKAGES: r"lib(GL|glib|gthread|gomp|sndfile)\S*: cannot open shared object",
     Gain.ANY_PACKAGES: r"has no wheel that works on|only wheels for Python|pip lacks the project's index",
     Gain.VOLUME_PATH: r"only a container can have the absolute volume path",

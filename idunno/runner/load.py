@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import platform
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
@@ -24,8 +23,6 @@ from idunno.models.kinds.interface import Kind, Predictor, Setup
 from idunno.models.kinds.launch import Start
 from idunno.models.kinds.run_files import RunFiles
 from idunno.models.kinds.usage import files_below
-from idunno.models.known import pythons
-from idunno.models.requirements.install_options import python_warnings
 from idunno.models.signature import Signature
 from idunno.models.timeouts import app_timeout_s
 from idunno.runner import old_pickles, relaxed
@@ -39,7 +36,7 @@ from idunno.runner.interface.tracebacks import print_traceback
 from idunno.runner.patching import hooks
 from idunno.runner.signatures.example import example_of, with_example
 from idunno.runner.signatures.inferred import infer_signature
-from idunno.runner.signatures.releases import ReleaseWatch
+from idunno.runner.signatures.releases import ReleaseWatch, refuse_pickles
 
 ACCELERATOR: Final = "idunno.runtimes.in_place.accelerator:Accelerator"
 OnParts: TypeAlias = Callable[[list[ModelPart]], None]
@@ -60,9 +57,11 @@ def load_model(
     hosts: tuple[str, ...] = (),
     health: str = "",
     variables: Mapping[str, str] | None = None,
+    needs_saved_releases: bool = False,
 ) -> BatchedModel:
     """`signature`: the stored one; None builds it. `on_parts`: only in a model's own process, where
-    the libraries' classes may be patched. The other arguments are those of Setup.
+    the libraries' classes may be patched. `needs_saved_releases`: a first load refuses a pickle of
+    another release. The other arguments are those of Setup.
 
     Raises InvalidArgument for an unknown kind or an error in model.toml, and ModelFailed if the
     model cannot be loaded.
@@ -92,7 +91,9 @@ def load_model(
     files = files_below(path)
     releases = ReleaseWatch(files, models_in_use(model_kind, files, os.path.relpath(entry, path)))
     start = RunFiles.in_folder(path).launch.start or Start()
-    other_pythons = python_warnings(pythons.unmet(start.pythons, platform.python_version()), relaxed.lock_of(path))
+    other_pythons = relaxed.lock_warnings(path)
+    if needs_saved_releases:  # before such a file can crash the process
+        refuse_pickles(releases.so_far())
     try:
         model, signature = _load(model_kind, setup, on_parts)
     except ModelFailed as error:  # a file of another release fails in any way, with errors that do not say so
@@ -101,16 +102,18 @@ def load_model(
         report_cause(Advice(relax=any(one.relax for one in hints)))
         if different or other_pythons:
             report_cause(Advice(gain=Gain.PYTHON))
-        causes = [one for one in different if one not in str(error)]
+        causes = [f"{one}: {one.remedy}" for one in different if str(one) not in str(error)]
         causes += [*(one.text for one in hints), *other_pythons]
         if not causes:
             raise
         raise ModelFailed("; ".join([str(error), *causes])) from error.__cause__
     different = releases.finish(may_load_later=runtime == WEB)
+    if needs_saved_releases:
+        refuse_pickles(different)
     findings = (*signature.findings, *as_json(start.findings))
     warnings = (*signature.warnings, *relaxed.changes(path))
     signature = replace(signature, differences=(*other_pythons, *start.differences), findings=findings)
-    return BatchedModel(model, replace(signature, mismatches=different, warnings=warnings))
+    return BatchedModel(model, replace(signature, mismatches=tuple(map(str, different)), warnings=warnings))
 
 
 def _load(

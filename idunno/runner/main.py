@@ -86,7 +86,9 @@ from idunno.models.hosted.stopping import EXIT_WORK_CUT
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import import_object, kind
 from idunno.models.kinds.run_files import RunFiles
+from idunno.models.requirements import RELAX
 from idunno.models.signature import Signature, takes_frame
+from idunno.runner import relaxed
 from idunno.runner.agent_pipe import AgentPipe
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.early_imports import EarlyImports
@@ -291,6 +293,7 @@ class ModelRunner:
             watchdog=_watchdog(request).call if is_new else nullcontext,
             on_mismatch=self.on_mismatch,
             on_parts=self.on_parts,
+            needs_saved_releases=not (request.is_checked and relaxed.mode(Path(request.folder)) == RELAX),
             to_gpu=None if on_gpu is None else on_gpu.move,
         )
         if self._early_imports is not None:

@@ -25,6 +25,15 @@ def lock_of(folder: Path) -> Lock | None:
     return _stored(folder).options.lock
 
 
+def lock_warnings(folder: Path) -> list[str]:
+    """What follows if its lock is for another Python or platform."""
+    if (lock := lock_of(folder)) is None or not (mismatch := lock.mismatch()):
+        return []
+    return [
+        f"{mismatch}, so dependencies that {lock.name} lacks are added, and compiled wheels need not have its hashes"
+    ]
+
+
 def changes(folder: Path) -> Iterator[str]:
     """Warnings that name each requirement that is not installed as it is written."""
     if added := _added_to_lock(folder):

@@ -35,6 +35,7 @@ def releases_of(path: Path) -> list[Release]:
             version + ".*" * version.isdecimal(),
             _beside(package, version),
             _builds(package, version, is_pickled=is_pickled),
+            is_pickled or path.suffix.lower() == ".mar",
         )
         for package, version in versions.items()
         if re.fullmatch(r"\d{1,9}(\.\d{1,9})*(rc\d+)?(\.post\d+)?(\.dev\d+)?|\d\.\d\.\*", version)

@@ -388,6 +388,7 @@ class Agent:
             full_models=self._offer.full_models,
             replicas=[one for host in self._hosts.values() if isinstance(host, GpuHost) for one in host.reports()],
             sleepers=self._sleep.reports(),
+            lacks_python=[key for key, failure in self.loader.failures.items() if failure.lacks_python],
         )
         call = asyncio.create_task(self._call(POLL, request, timeout_s=POLL_S + POLL_MARGIN_S))
         news = asyncio.create_task(self._poll_again.wait())
@@ -550,7 +551,15 @@ class Agent:
         model, version = host.key
         setup = host.setup
         report = WorkerReport(
-            self._me, model, version, error, setup.displaced_ms, host.error_is_final, setup.replay, host.error_recurs
+            self._me,
+            model,
+            version,
+            error,
+            setup.displaced_ms,
+            host.error_is_final,
+            setup.replay,
+            host.error_recurs,
+            host.lacks_python,
         )
         try:
             async with self._reporting:

@@ -12,6 +12,7 @@ from typing import Final
 from idunno.base import tasks
 from idunno.base.errors import IdunnoError, ModelFailed
 from idunno.base.ids import NodeId
+from idunno.base.version import VERSION
 from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.fitting import nodes_for
 from idunno.coordinator.state_machine.reservations import may_be_worker
@@ -33,6 +34,7 @@ from idunno.worker.core.model_memory import Key
 from idunno.worker.health.first_calls import FirstCalls, RecordsOf
 from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.loads import SetupFailure
+from idunno.worker.hosting.model_code import LacksPython
 from idunno.worker.trial_host import TrialHost
 
 CHECK_S: Final = 0.25  # while a user or an upgrade waits for the outcome
@@ -52,9 +54,17 @@ class Proofs:
         self._with_own_load: set[Key] = set()
 
     def failures(self) -> dict[Key, SetupFailure]:
-        """The versions that this node cannot set up. Each stays listed during its retries."""
+        """The versions that this node cannot set up, and should. Each stays listed during its
+        retries."""
         failures = self._calls.failures | self._loader.failures
-        return {key: failure for key, failure in failures.items() if self._wanted(key)}
+        wanted = ((key, failure, record) for key, failure in failures.items() if (record := self._wanted(key)))
+        return {key: failure for key, failure, record in wanted if not (failure.lacks_python and self._is_safe(record))}
+
+    def _is_safe(self, record: ModelRecord) -> bool:
+        """Whether another node serves it that will not lose its Python by an upgrade."""
+        roster = self._machine.roster
+        ready = {one.node for one in record.workers if one.state == "ready"} - {self._me}
+        return any(roster.node(node).software == VERSION for node in ready.intersection(roster.present_nodes()))
 
     def uncalled(self) -> list[Key]:
         """The versions that have passed lately without a call."""
@@ -74,7 +84,7 @@ class Proofs:
                         self._loader.failures.pop(key, None)
                         self._unproved.discard(key)
                 except IdunnoError as error:
-                    self._loader.record_failure(key, str(error))
+                    self._loader.record_failure(key, str(error), lacks_python=isinstance(error, LacksPython))
             await asyncio.sleep(tasks.until_beat_s(CHECK_S if self.unproved() else IDLE_CHECK_S))
 
     async def restart(self, key: Key) -> None:

@@ -237,7 +237,7 @@ def lone_starter(assignment, runners, cores, folder):
     host.is_single, host.signature = False, None
     host.processes = ProcessTable(host.key, Mock())
     host.threads = ProcessThreads(host.processes, cores)
-    host.setup = SimpleNamespace(signature_file=SimpleNamespace(with_digest=lambda signature: signature))
+    host.setup = SimpleNamespace(signature_file=SimpleNamespace(completed=lambda signature: signature))
     return host, ProcessStarter(host, runners, VolumeAccess(), Standby())
 
 

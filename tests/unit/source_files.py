@@ -10,7 +10,7 @@ from pathlib import Path
 TOP = Path(__file__).parents[2] / "idunno"
 SANDBOXED = (
     *("sandbox/child/launcher.py", "sandbox/child/fork_server.py", "sandbox/child/trial.py"),
-    *("worker/environments/pip_process.py", "worker/environments/unpack_process.py"),
+    "worker/environments/unpack_process.py",  # pip runs on the node's Python
     *("runner/**/*.py", "features/training/runner/*.py"),
     # These are imported by their names.
     *("runtimes/**/*.py", "features/gpus/runner/cuda.py", "features/gpus/runner/vulkan.py"),

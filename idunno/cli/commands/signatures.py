@@ -288,6 +288,8 @@ def _page(found: ModelSignature, mismatched: list[str], urls: list[str], parts: 
     yield from _provisions(found)
     for what, text in (("source", found.source), ("task", found.task)):
         yield from (what, f"  {text}") if text else ()
+    if found.python:
+        yield from ("Python", f"  {found.python}, because {found.why_python}")
     if urls:
         yield from ("served at", *(f"  {url}" for url in urls))
     if found.differences:

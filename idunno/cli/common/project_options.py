@@ -98,10 +98,10 @@ def _build_args(ctx: click.Context, param: click.Parameter, given: tuple[str, ..
 
 
 PROJECT_HEADINGS: Final = {
-    "Project": ("--web", "--route", "--requirements", "--group", "--extra", "--relax"),
+    "Project": ("--web", "--route", "--requirements", "--group", "--extra", "--python", "--relax"),
     "Variables and network": ("--env", "--env-file", "--secret", "--network"),
     "Container": ("--container", "--command", "--release", "--port"),
-    "Build": ("--rebuild", "--build-arg", "--target", "--python", "--apt"),
+    "Build": ("--rebuild", "--build-arg", "--target", "--apt"),
     "Downloads": ("--fetch", "--fetch-only", "--warm"),
 }
 
@@ -176,7 +176,12 @@ project_options: Final = together(
         metavar="PORT",
         help="Where that server listens, if it opens several.",
     ),
-    click.option("--python", default="", metavar="X.Y", help="The Python of a container without a Dockerfile."),
+    click.option(
+        "--python",
+        default="",
+        metavar="X.Y",
+        help="The Python to run on. [default: the project's, or one that has its pins]",
+    ),
     repeated(
         "--apt", callback=_packages, metavar="PACKAGE", help="A Debian package for such a container. May be repeated."
     ),

@@ -70,7 +70,7 @@ def is_container(request: DeployRequest, *, is_remembered: bool) -> bool:
             raise InvalidArgument("an image or a Dockerfile always runs in a container: omit `--no-container`")
         return True
     if not (is_remembered if wanted is None else wanted):
-        if flags := request.project.container_flags():
+        if flags := replace(request.project, python="").container_flags():
             raise InvalidArgument(f"{flag_name(flags[0][0])} is for a container: add `--container`, or omit it")
         if request.project.rebuild:
             raise InvalidArgument("`--rebuild` is for a container: add `--container`, or omit it")

@@ -24,6 +24,7 @@ from idunno.models.hosted.access import Access
 from idunno.models.hosted.replication import WorkerCounts, is_one_process
 from idunno.models.kinds import FoundModel, kind, size_text
 from idunno.models.kinds.repositories import Choices
+from idunno.models.requirements.python_choice import ANY_PYTHON
 from idunno.planner.projects.survey import surveying
 from idunno.planner.runs.options import ProjectOptions, as_build_args, as_names, as_path
 from idunno.planner.runs.spec import RecordedFlags, run_spec
@@ -238,7 +239,9 @@ def _of_files(request: DeployRequest, found: FoundModel) -> DeployPlan:
     files = {file.name: file.size for file in found.files}
     notes = list(found.notes)
     found = request.reported(replace(found, findings=unsupplied(found.findings, spec.config, model)))
-    warnings = [*found.other_pythons, *found.warnings]
+    warnings = found.warnings
+    if (python := found.run_files.requirements.python) != ANY_PYTHON and kind(found.runtime).runs_code:
+        notes.append(f"it gets Python {' or '.join(python.allowed)}, because {python.why}")
     if spec.config:
         notes.append(settings_note(model, spec))
     if choice.note:

@@ -25,9 +25,12 @@ from idunno.features.expect.client import read_expectation
 from idunno.features.notebook.client import save_object
 from idunno.features.notebook.client.gate import Check
 from idunno.features.secrets.client.deploying import Provisions
+from idunno.models import objects
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import FoundModel, upstream
 from idunno.models.kinds.files import made_file
+from idunno.models.requirements.python_choice import PythonChoice
+from idunno.planner.packages.own_python import with_choice
 from idunno.planner.runs.dropped import Dropped
 from idunno.planner.runs.options import ProjectOptions
 
@@ -74,10 +77,13 @@ async def find_source(
         checks.append(expectation.check)
 
     if not isinstance(request.path, str | os.PathLike | Resolved):
-        request.project.refuse_for("a fitted object")
+        replace(request.project, python="").refuse_for("a fitted object")
         found, check = await save_object(
             client, request.path, request.example, request.api, request.choices, copies, encoded, listener.inform
         )
+        python = request.project.python
+        choice = PythonChoice.given(python) if python else PythonChoice.of_object(objects.PYTHON)
+        found = replace(found, files=await asyncio.to_thread(with_choice, found.files, choice))
         return Source(found, Resolved(""), request.project, checks=[check, *checks])
     if request.example is not None:
         raise InvalidArgument(

@@ -29,6 +29,7 @@ from idunno.models.kinds import FoundModel
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.launch import GivenOptions, Start, entry_in
+from idunno.models.requirements.python_choice import CHOICE_SINCE
 from idunno.planner.compat import is_told_by_sentence
 from idunno.planner.runs.dropped import Dropped
 from idunno.planner.runs.spec import RecordedFlags, RunSpec, run_spec
@@ -70,6 +71,8 @@ async def plan_version(client: Base, request: DeployRequest, checked: Checked, s
 
     if machine_version := max(found.machine_version, spec.machine_version):
         await client._check_upgraded(machine_version, "a web app" if spec.runtime == WEB else "this model")
+    if request.project.python and found.image is None:
+        await client._check_upgraded(CHOICE_SINCE, "`--python` in the sandbox")
     found = await compat.with_installable_lock(client, found)
     needs = await machines.of_model(
         client, request.model, spec, inherit=resolved.inherits_needs, is_remote=sources.is_remote(resolved.path)
@@ -109,6 +112,7 @@ def _given_options(source: Source) -> GivenOptions | None:
         groups=options.groups,
         extras=options.extras,
         relax=options.relax,
+        python="" if source.found.image else options.python,
         has_foreign_code=options.has_foreign_code,
     )
     # `apply` of release 0.6.0 takes a record for a change of the files.

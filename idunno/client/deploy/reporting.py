@@ -22,7 +22,7 @@ from idunno.features.replay.core import fails_all, in_words, needs_warning
 from idunno.models.findings import Finding, Gain
 from idunno.models.hosted.config import keeps_files
 from idunno.models.hosted.web import WEB
-from idunno.models.kinds import FoundModel, upstream
+from idunno.models.kinds import FoundModel, kind, upstream
 from idunno.models.kinds.launch import START_SINCE, Start
 from idunno.models.signature import Signature, takes_raw
 from idunno.planner.runs.spec import RunSpec
@@ -44,6 +44,8 @@ async def report_version(
 
     signature = await stored_signature(client, model, info.version, deadline)
     if signature is not None:
+        if signature.python and kind(plan.spec.runtime).runs_code:
+            listener.inform(f"version {info.version} runs on Python {signature.python}, because {signature.why_python}")
         report_signature(plan, signature, listener)
         if signature.source.startswith(upstream.PREFIX):
             listener.inform(f"{model} serves the model {signature.source.removeprefix(upstream.PREFIX)}")
@@ -74,7 +76,7 @@ async def report_version(
 def report_signature(plan: VersionPlan, signature: Signature, listener: Listener) -> None:
     for text in deploy_notices(plan.request.model, signature):
         listener.warn(text)
-    # A worker adds only the differences of its Python. Another one may have the releases of a file.
+    # A worker adds only the Python of a lock. An older one may have the releases of a file.
     declared = (plan.spec.launch.start or Start()).differences
     for text in (*signature.differences, *(signature.mismatches or ())):
         if text not in declared:
@@ -151,17 +153,18 @@ def _untried_notice(info: ModelInfo, signature: Signature | None, spec: RunSpec)
 
 async def last_warnings(client: Base, found: FoundModel, signature: Signature | None) -> list[str]:
     """What a deployed version lacks."""
-    own = [*found.other_pythons, *found.warnings]
     if signature is None:
-        return own
-    if found.runtime != WEB:  # its worker knows only the Python of its lock
-        return [*(signature.differences or found.other_pythons), *found.warnings]
-    try:
-        await client._check_upgraded(START_SINCE, "its start")
-    except Incompatible:
-        return [*own, "until all nodes are upgraded, those of 0.5.0 ignore its command: see `idunno docs upgrade`"]
-    except IdunnoError:  # the model is deployed all the same
-        return own
+        return found.warnings
     start = (await asyncio.to_thread(lambda: found.run_files.launch)).start or Start()
-    of_the_worker = [line for line in signature.differences if line not in start.differences]
-    return [*of_the_worker, *found.warnings]
+    warnings = [*(line for line in signature.differences if line not in start.differences), *found.warnings]
+    if found.runtime == WEB and await _is_before(client, START_SINCE):
+        return [*warnings, "until all nodes are upgraded, those of 0.5.0 ignore its command: see `idunno docs upgrade`"]
+    return warnings
+
+
+async def _is_before(client: Base, machine_version: int) -> bool:
+    try:
+        await client._check_upgraded(machine_version, "this")
+    except IdunnoError as error:  # the model is deployed all the same
+        return isinstance(error, Incompatible)
+    return False

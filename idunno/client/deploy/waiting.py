@@ -161,9 +161,8 @@ def explain_failure(
 ) -> tuple[Offer, ...]:
     """Add what the version lacked to the error, and the deploys to try next, which it returns.
     `said`: the warnings that its reader has seen."""
-    pythons = [text for text in found.other_pythons if text not in str(error)]
     warnings = [str(one) for one in found.findings if one.offers or f"warning: {one}" not in said]
-    lines = [f"warning: {text}" for text in (*pythons, *warnings)]
+    lines = [f"warning: {text}" for text in warnings]
     lines += [str(one) for one in found.noted if one.kind == Kind.UNLISTED_IMPORTS]  # it has the list to save
     if replaced := _replaced_entry_point(found, project.command):
         lines.append(replaced)
@@ -180,6 +179,8 @@ def explain_failure(
 def _next_deploys(found: FoundModel, project: ProjectOptions, causes: Sequence[Finding]) -> tuple[Offer, ...]:
     project = replace(project, env_file=project.env_file or found.unused_env_file)
     apps = list(map(project.taking, offers_in(found.findings)))
+    if project.path and not project.container and (python := max((one.remedy.python for one in causes), default="")):
+        return tuple(replace(one, python=python).offer() for one in apps or [project])
     may_relax = project.path and not (project.relax or project.container)
     if may_relax and any(one.remedy.relax for one in causes):
         return tuple(replace(one, relax=True).offer() for one in apps or [project])

@@ -31,6 +31,9 @@ if TYPE_CHECKING:
     metavar="F",
     help="A requirements.txt for the script. [default: the worker's packages]",
 )
+@click.option(
+    "--python", default="", metavar="X.Y", help="The Python for the script and the model. [default: as in deploy]"
+)
 @click.option("--data", type=LOCAL, multiple=True, metavar="F...", help="Files and folders to put next to the script.")
 @click.option(
     "--time-limit",
@@ -50,6 +53,7 @@ def train(
     yes: bool,
     script: str,
     requirements: str | None,
+    python: str,
     time_limit_s: float | None,
     keep_owner: bool,
 ) -> None:
@@ -75,6 +79,7 @@ def train(
                 wait=False,
                 sent=sent,
                 requirements=requirements,
+                python=python,
                 time_limit_s=time_limit_s or 0.0,
                 keep_owner=keep_owner,
             )

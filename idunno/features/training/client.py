@@ -32,6 +32,7 @@ from idunno.features.training.api import (
 from idunno.features.training.core import Lines
 from idunno.models import requirements as requirements_txt
 from idunno.models.hosted.web import WEB
+from idunno.models.requirements.python_choice import CHOICE_SINCE
 from idunno.scheduler.api.calls import JOB_ID_CHARS
 
 if TYPE_CHECKING:
@@ -50,6 +51,7 @@ class Trainings(Base):
         script: str | os.PathLike[str],
         *,
         requirements: str | os.PathLike[str] | None = None,
+        python: str = "",
         data: str | os.PathLike[str] | Iterable[str | os.PathLike[str]] = (),
         time_limit_s: float = 0.0,
         keep_owner: bool = False,
@@ -61,10 +63,11 @@ class Trainings(Base):
 
         The files and folders of `data` are put next to the script under their own names. The script
         must write a file or folder called `model`. `requirements` is the path of its
-        requirements.txt, and `time_limit_s` stops it after that long (0: no limit). `sent(done,
-        total)` is called with the bytes uploaded. With `wait`, this then calls `follow_training`
-        with `lines`. `keep_owner` is as in `deploy`. If `model` is a web app, the trained model
-        replaces it, and a warning names the way back. Raises InvalidArgument, OSError.
+        requirements.txt, `python` is as in `deploy`, and `time_limit_s` stops it after that long
+        (0: no limit). `sent(done, total)` is called with the bytes uploaded. With `wait`, this then
+        calls `follow_training` with `lines`. `keep_owner` is as in `deploy`. If `model` is a web
+        app, the trained model replaces it, and a warning names the way back. Raises
+        InvalidArgument, OSError.
 
         >>> await cluster.train("iris", "train.py", requirements="needs.txt", data="iris.csv")
         """
@@ -74,6 +77,9 @@ class Trainings(Base):
         check_label("model", model)
         paths = [Path(one) for one in ([data] if isinstance(data, str | os.PathLike) else data)]
         given = await asyncio.to_thread(_given, Path(script), Path(requirements) if requirements else None, paths)
+        given = await asyncio.to_thread(_with_python, given, Path(script), python)
+        if python:
+            await self._check_upgraded(CHOICE_SINCE, "`--python`")
         if keep_owner:
             await self._check_upgraded(7, "keeping a model's owner")
         await config_for_deploy(self, model)  # a stopped name is refused before the upload
@@ -177,6 +183,18 @@ async def replaced_apps(client: Base, model: str) -> list[str]:
                     f"it; `idunno rollback` can bring that version back only if `idunno promote {model}` comes first"
                 )
     return texts
+
+
+def _with_python(files: list[ModelFile], script: Path, python: str) -> list[ModelFile]:
+    """The files with the Python that is given, or declared beside the script. Without requirements,
+    the script has the worker's packages, which are for the worker's Python. Raises as `_given`."""
+    from idunno.models.known import pythons
+    from idunno.planner.packages.own_python import choice_for, with_choice
+
+    has_packages = any(file.name == requirements_txt.NAME for file in files)
+    beside = (path for path in map(script.with_name, pythons.PATTERNS) if has_packages and path.is_file())
+    declared = {path.name: pythons.declared_in(path.name, path.read_text("utf-8-sig", "replace")) for path in beside}
+    return with_choice(files, choice_for(python, files, declared))
 
 
 def _given(script: Path, requirements: Path | None, data: list[Path]) -> list[ModelFile]:

@@ -32,7 +32,7 @@ class Advice(NamedTuple):
     needs_link: bool = False  # and so a container, which it lacks
     link: str = ""  # as `--link` takes it, if target and port are known
     subject: str = ""  # a missing module, or the [HOST]:PORT that a link would serve
-    python: str = ""  # a newer one that its pins need
+    python: str = ""  # another one, for which its pins have wheels
 
     def after(self, what: str) -> Advice:
         return self._replace(text=f"{what}: {self.text}")

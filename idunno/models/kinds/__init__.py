@@ -78,8 +78,6 @@ class FoundModel:
     """What of the project the version lacks. Shown last, and in the error of a failed deploy."""
     noted: Sequence[Finding] = ()
     """The findings that `notes` already tell."""
-    other_pythons: Sequence[str] = ()
-    """The warnings about a declared Python that is not this machine's."""
     modules: Sequence[str] = ()
     """Those that an app runs, with its script and the ones that it names in strings."""
     installed_lists: Mapping[str, str] = field(default_factory=dict)

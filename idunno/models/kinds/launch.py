@@ -61,6 +61,7 @@ class GivenOptions(msgspec.Struct, frozen=True, omit_defaults=True):
     groups: tuple[str, ...] = ()
     extras: tuple[str, ...] = ()
     relax: bool = False
+    python: str = ""  # in the sandbox; a Container has its own flags
     has_foreign_code: bool = False  # as in ProjectOptions
 
 

@@ -41,10 +41,32 @@ class Release:
     """Lines of a requirements.txt for what it needs, but does not declare."""
     builds: tuple[str, ...] = ()
     """The packages by which it can be installed; (): it cannot serve the model."""
+    is_pickled: bool = False
+    """The file has the library's internals, which no other release promises to read."""
 
     @property
     def specifier(self) -> str:
         return f"=={self.version}"
+
+
+@dataclass(frozen=True, slots=True)
+class Mismatch:
+    """Files that are loaded by another release than the one that saved them."""
+
+    release: Release
+    files: Sequence[str]
+    installed: str
+
+    def __str__(self) -> str:
+        release, were = self.release, "were" if self.files[1:] else "was"
+        return f"{some_of(self.files)} {were} saved with {release.package} {release.version}, but {self.installed} is installed"
+
+    @property
+    def remedy(self) -> str:
+        release = self.release
+        pins = [release.package + release.specifier, *(line.partition(" ;")[0] for line in release.beside)]
+        pin = f"pin {' '.join(pins).replace(CONSTRAINT, '')} in its requirements.txt or lock if that can be installed, or "
+        return f"{pin if release.builds else ''}train it with {self.installed}"
 
 
 def saved_releases(models: Mapping[str, Path]) -> dict[Release, list[str]]:
@@ -82,20 +104,15 @@ def preferences_for(models: Mapping[str, Path], lines: Sequence[str] = ()) -> li
     ]
 
 
-def mismatches(models: Mapping[str, Path]) -> Iterator[str]:
-    """For each saved release that this process does not have, a sentence with the remedy."""
+def mismatches(models: Mapping[str, Path]) -> Iterator[Mismatch]:
+    """The saved releases that this process does not have."""
     from importlib.metadata import distributions
 
     for release, names in saved_releases(models).items():
         builds = (release.package, f"{release.package}-cpu")
         installed = next((one.version for name in builds for one in distributions(name=name)), "")
         if installed and not _admits(release.specifier, installed):
-            pins = [release.package + release.specifier, *(line.partition(" ;")[0] for line in release.beside)]
-            pin = f", or pin {' '.join(pins).replace(CONSTRAINT, '')} in its requirements.txt or lock, if that can be installed"
-            yield (
-                f"{some_of(names)} {'were' if names[1:] else 'was'} saved with {release.package} {release.version}, but "
-                f"{installed} is installed: train it with {installed}{pin if release.builds else ''}"
-            )
+            yield Mismatch(release, names, installed)
 
 
 def numbers_of(version: str) -> list[int]:

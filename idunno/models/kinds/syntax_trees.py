@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 from collections.abc import Callable, Iterable
 from functools import cache, wraps
 from itertools import chain, zip_longest
@@ -23,7 +24,12 @@ T = TypeVar("T")
 
 def tree_of(path: Path) -> ast.Module:
     """Raises OSError, and as `ast.parse` does."""
-    return _TREES.get(path.absolute(), lambda: ast.parse(path.read_bytes(), path.name), path.stat().st_size)
+    return _TREES.get(path.absolute(), lambda: _parsed(path), path.stat().st_size)
+
+
+def _parsed(path: Path) -> ast.Module:
+    """A client on 3.14 must see the imports of a project for 3.15."""
+    return ast.parse(re.sub(rb"(?m)^([ \t]*)lazy (?=import |from )", rb"\1", path.read_bytes()), path.name)
 
 
 def per_node(function: Callable[[N], T]) -> Callable[[N], T]:

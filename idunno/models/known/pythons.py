@@ -1,4 +1,4 @@
-"""The Python that a project declares, and whether it is the one that runs."""
+"""The Pythons that a project declares, and those of the sandbox."""
 
 from __future__ import annotations
 
@@ -7,8 +7,9 @@ import sys
 from collections.abc import Mapping
 from typing import Final
 
-from idunno.base.version import NODE_PYTHON
-
+SUPPORTED: Final = ("3.11", "3.12", "3.13", "3.14", "3.15")
+"""Those on which a model's process runs."""
+RANGE: Final = f"{SUPPORTED[0]} to {SUPPORTED[-1]}"
 _QUOTED: Final = r"""\s*=\s*["']([^"'\n]+)["']"""
 PATTERNS: Final = {
     ".python-version": r"^(?:c?python[-@]?)?(\d\.\d+)",
@@ -19,6 +20,7 @@ PATTERNS: Final = {
     "setup.py": rf"python_requires{_QUOTED}",
     "setup.cfg": r"^python_requires\s*=\s*(.+)",
     **dict.fromkeys(("environment.yml", "environment.yaml"), r"^-\s*(?:[\w-]+::)?python\s*([<>=]*\d[\d.,<>* ]*)"),
+    **dict.fromkeys(("MLmodel", "bento.yaml", "bentofile.yaml", "cog.yaml"), r"""^python_version:\s*["']?(\d\.\d+)"""),
 }
 """Where each file has its declaration."""
 _REMOVED: Final = """aifc asynchat asyncore audioop cgi cgitb chunk crypt distutils imghdr imp lib2to3 mailcap msilib nis
@@ -40,15 +42,19 @@ def of_image(image: str) -> str:
     return f"{found[1]}.{found[2]}" if found else ""
 
 
-def unmet(declared: Mapping[str, str], own: str = NODE_PYTHON) -> list[str]:
-    """One sentence for all declarations, given by their files, that exclude the Python `own`."""
-    others = {source: wanted for source, wanted in sorted(declared.items()) if not allows(wanted, own)}
+def unmet(declared: Mapping[str, str]) -> list[str]:
+    """One sentence for all declarations, given by their files, that allow no supported Python."""
+    others = {source: wanted for source, wanted in sorted(declared.items()) if not is_supported(wanted)}
     if not others:
         return []
     exact = [wanted for wanted in others.values() if re.fullmatch(r"\d+\.[\d.]+", wanted)]
     shown = [wanted for wanted in others.values() if wanted in exact or not any(allows(wanted, one) for one in exact)]
     versions = " and ".join(dict.fromkeys(shown))
-    return [f"{', '.join(others)}: the project declares Python {versions}, but idunno runs on Python {own}"]
+    return [f"{', '.join(others)}: the project declares Python {versions}, but the sandbox has Python {RANGE}"]
+
+
+def is_supported(wanted: str) -> bool:
+    return any(allows(wanted, one) for one in SUPPORTED)
 
 
 def allows(wanted: str, version: str) -> bool:

@@ -8,8 +8,8 @@
 from __future__ import annotations
 
 import codecs
+import platform
 import re
-import sys
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
@@ -80,9 +80,15 @@ def read_mode(content: bytes) -> str:
 
 def with_preferences(content: bytes, preferences: Iterable[Sequence[str]]) -> bytes:
     """The file with these preferences in place of its own. Raises InvalidArgument."""
+    return with_directives(content, PREFER, map(" & ".join, preferences))
+
+
+def with_directives(content: bytes, prefix: str, rests: Iterable[str]) -> bytes:
+    """The file with these lines in place of all that begin with `prefix`. Raises
+    InvalidArgument."""
     before = _text(content).splitlines()
-    lines = [line for line in before if not line.startswith(PREFER)]
-    lines += [PREFER + " & ".join(preference) for preference in preferences]
+    lines = [line for line in before if not line.startswith(prefix)]
+    lines += [prefix + rest for rest in rests]
     return content if lines == before else "".join(f"{line}\n" for line in lines).encode()
 
 
@@ -97,23 +103,30 @@ def split_hashes(line: str) -> tuple[str, list[str]]:
     return _HASH.sub("", line), _HASH.findall(line)
 
 
-def applying(lines: Sequence[str], mode: str = "") -> list[str]:
-    """The lines that apply here. An exported lock file may exclude this Python on every line: with
-    RELAX, those of the nearest Python apply then."""
+def applying(lines: Sequence[str], mode: str = "", python: str = "") -> list[str]:
+    """The lines that apply here. `python`: as in `applies`. With RELAX, those of the nearest Python
+    apply if the file excludes this one."""
+    if mode == RELAX and excludes_python(lines, python):
+        own = int((python or platform.python_version()).split(".")[1])
+        nearest = (f"3.{minor}.99" for minor in sorted(range(6, 20), key=lambda one: abs(one - own)))
+        python = next((one for one in nearest if not excludes_python(lines, one)), python)
+    return [line for line in lines if applies(line, python)]
+
+
+def excludes_python(lines: Sequence[str], python: str) -> bool:
+    """An exported lock file may do that with a marker on every line."""
     marked = [line for line in lines if re.search(r"python_(full_)?version", line)]
-    if mode == RELAX and len(marked) > len(lines) / 2 and not any(map(applies, marked)):
-        for minor in sorted(range(6, 20), key=lambda one: abs(one - sys.version_info.minor)):
-            python = {"python_version": f"3.{minor}", "python_full_version": f"3.{minor}.99"}
-            if any(applies(line, **python) for line in marked):
-                return [line for line in lines if applies(line, **python)]
-    return list(filter(applies, lines))
+    return len(marked) > len(lines) / 2 and not any(applies(line, python) for line in marked)
 
 
-def applies(line: str, **variables: str) -> bool:
-    """Whether the marker of a line from `read_requirements`, if it has one, holds here."""
+def applies(line: str, python: str = "", **variables: str) -> bool:
+    """Whether the marker of a line from `read_requirements`, if it has one, holds here. `python`:
+    a release such as "3.12.1"; "": that of this process."""
     from packaging.markers import Marker
 
     marker = split_hashes(line)[0].partition(";")[2]
+    if python:
+        variables |= {"python_version": python.rpartition(".")[0], "python_full_version": python}
     try:
         return not marker or Marker(marker).evaluate({"extra": "", **variables})
     except (ValueError, KeyError):  # pip reports a marker that cannot be evaluated

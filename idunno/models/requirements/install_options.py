@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import platform
-from collections.abc import Sequence
 from typing import Final
 
 import msgspec
@@ -30,18 +29,19 @@ class Lock(msgspec.Struct, frozen=True, omit_defaults=True):
     has_setuptools: bool = False  # its tool's environments have setuptools without locking it
     is_for_one_system: bool = False  # it has only the dependencies that its author's system needs
 
-    def mismatch(self) -> str:
-        """Why the lock is not made for this Python or platform; "" if it is."""
-        here = f"but the worker has Python {platform.python_version()}"
-        admits = _admits_this_python if self.is_strict else _admits_this_minor_release
-        if self.pythons and not any(map(admits, self.pythons)):
+    def mismatch(self, python: str = "") -> str:
+        """Why the lock is not made for this platform or Python; "" if it is. `python`: as in
+        `applies`. All its patch releases have the same wheels, so a lock's hashes hold for them."""
+        python = python or platform.python_version()
+        here = f"but the model has Python {python.rpartition('.')[0]}"
+        if self.pythons and not any(allows(one, python) for one in self.pythons):
             return f"{self.name} is for Python {' or '.join(self.pythons)}, {here}"
-        if self.environments and not any(applies(f";{marker}") for marker in self.environments):
+        if self.environments and not any(applies(f";{marker}", python) for marker in self.environments):
             machine = f"{platform.system()} {platform.machine()}"
             return f"{self.name} is for {some_of(self.environments, 3)}, {here} on {machine}"
-        for line, python in self.package_pythons.items():
-            if applies(line) and not _admits_this_python(python):
-                return f"{line.partition(' ;')[0]} in {self.name} is for Python {python}, {here}"
+        for line, wanted in self.package_pythons.items():
+            if applies(line, python) and not allows(wanted, python):
+                return f"{line.partition(' ;')[0]} in {self.name} is for Python {wanted}, {here}"
         return ""
 
 
@@ -75,25 +75,3 @@ def read_options(content: bytes) -> InstallOptions:
         return msgspec.json.decode(next(directives(content, _PREFIX), "{}"), type=InstallOptions)
     except (msgspec.MsgspecError, RecursionError) as error:
         raise InvalidArgument(f"the line `{_PREFIX}...` of {NAME} is damaged ({error}): delete it") from None
-
-
-def python_warnings(unmet: Sequence[str], lock: Lock | None) -> list[str]:
-    """One warning for a project's unmet declarations of Python and its lock, which repeats them."""
-    if lock is None or not (mismatch := lock.mismatch()):
-        return list(unmet)
-    effect = f"dependencies that {lock.name} lacks are added, and compiled wheels need not have its hashes"
-    return [f"{'; '.join(unmet) or mismatch}, so {effect}"]
-
-
-def _admits_this_minor_release(specifier: str) -> bool:
-    """All patch releases have the same wheels, so a lock's hashes hold for them."""
-    return allows(specifier, platform.python_version())
-
-
-def _admits_this_python(specifier: str) -> bool:
-    from packaging.specifiers import InvalidSpecifier, SpecifierSet
-
-    try:
-        return SpecifierSet(specifier).contains(platform.python_version().rstrip("+"), prereleases=True)
-    except InvalidSpecifier:  # the caller's message quotes it
-        return False

@@ -7,6 +7,7 @@ from functools import cached_property
 
 from idunno.models.requirements import OWN_PACKAGES, are_installed, read_mode, read_preferences, read_requirements
 from idunno.models.requirements.install_options import InstallOptions, read_options
+from idunno.models.requirements.python_choice import PythonChoice, read_choice
 
 
 class StoredRequirements:
@@ -31,6 +32,10 @@ class StoredRequirements:
     @cached_property
     def options(self) -> InstallOptions:
         return read_options(self._content)
+
+    @cached_property
+    def python(self) -> PythonChoice:
+        return read_choice(self._content)
 
     def are_met_by_own_packages(self) -> bool:
         """Whether the file allows this Python's packages, and names their versions."""

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from idunno.models.findings import Finding, Gain, Kind
+from idunno.models.findings import Finding, Kind
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.repositories import Choices
 from idunno.planner.advice.carrying import carried_findings
@@ -63,8 +63,7 @@ def plan_attempt(
         plan = plan_container(options.path, options, lambda name, path: "")
         found, build = found or container_version(plan, None), plan.build
     found = found or find_project(Path(options.path), "", Choices(), options)
-    pythons = [Finding.outside_container(Gain.PYTHON, text) for text in found.other_pythons]
-    findings = unsupplied([*found.noted, *pythons, *found.findings], options.config)
+    findings = unsupplied([*found.noted, *found.findings], options.config)
     guesses = list(guesses_for(options, found, build))
     if build is not None and build.written is None:
         candidate = candidate or Candidate(build.project)

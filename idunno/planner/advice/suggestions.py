@@ -14,10 +14,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from idunno.base.errors import InvalidArgument
-from idunno.base.version import NODE_PYTHON
 from idunno.models.findings import Finding, Gain, Kind, offers_in
 from idunno.models.hosted.containers import RELEASE
-from idunno.models.kinds.releases import numbers_of
 from idunno.models.known import pythons
 from idunno.models.known.imports import MODULES
 from idunno.models.requirements.lines import name_of
@@ -159,8 +157,6 @@ def _is_supplied(lack: Finding, planned: Attempt) -> bool:
     folder = build.project.folder
     if lack.subject == RELEASE:
         return any(one.remedy.release for one in planned.findings)
-    if lack.remedy.container == Gain.NEWER_PYTHON:  # it may be a typing error, unless the image is newer
-        return _has_newer_python(build.recipe)
     if lack.remedy.container == Gain.OLDER_PYTHON:
         return _may_have_python(build.recipe, lack.subject)
     if lack.remedy.container == Gain.OWN_IMAGE:
@@ -186,8 +182,4 @@ def _may_have_python(recipe: Recipe, wanted: str) -> bool:
 
 def _has_other_python(recipe: Recipe) -> bool:
     version = pythons.of_image(recipe.base)
-    return not version or not pythons.allows(version, NODE_PYTHON)
-
-
-def _has_newer_python(recipe: Recipe) -> bool:
-    return numbers_of(pythons.of_image(recipe.base)) > numbers_of(NODE_PYTHON)
+    return not version or not pythons.is_supported(version)

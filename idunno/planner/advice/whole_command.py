@@ -178,10 +178,10 @@ def _without_fetch(remedy: Remedy) -> Remedy:
 
 
 def _with_remedy(options: ProjectOptions, remedy: Remedy) -> ProjectOptions:
-    """The user's own options win, except a Python whose build has failed."""
-    if remedy.python and options.container:
+    """The user's own options win, except a Python for which its pins cannot be installed."""
+    if remedy.python:
         options = replace(options, python=remedy.python)
-    if remedy.relax and not options.container:
+    if remedy.relax and not (options.container or remedy.python):
         options = replace(options, relax=True)
     if remedy.fetch and options.fetch is None and not options.fetches:
         options = replace(options, fetch=True)

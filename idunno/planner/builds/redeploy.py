@@ -92,7 +92,8 @@ def _of_sandbox(options: ProjectOptions, old: Entry, files: Collection[str]) -> 
     if not (options.web or every or (web and apps.named(folder, every, web))):
         return options
     options = replace(options, web=options.web or web, route=options.route or old.launch.route, prefers_app=True)
-    return replace(_with_packages(options, given, folder.root), relax=options.relax or given.relax)
+    options = replace(options, relax=options.relax or given.relax, python=options.python or given.python)
+    return _with_packages(options, given, folder.root)
 
 
 def _check_app_is_found(folder: Folder, every: list[apps.App], entry: str, web: str) -> None:

@@ -82,18 +82,22 @@ def packages_of(
     *,
     is_discovered: bool,
     modules: Sequence[str] = (),
+    may_have_nodes: bool = True,
 ) -> Packages:
     """`root`: the deployed folder or file. `entry`: the file of its app or model, or "".
-    `modules`: more that it runs.
+    `modules`: more that it runs. `may_have_nodes`: the nodes' own packages are for its Python.
 
     Raises InvalidArgument, OSError."""
     project = _Project(root, entry, files, modules, is_discovered=is_discovered)
+    if not (may_have_nodes or project.mode or lines_of(project.content)):  # its imports say what it took from them
+        project.is_searched = True
     chosen = _choose_list(project, options)
     if chosen is None and not _needs_rewriting(project, options):
         return _kept(project, options)
 
     draft, unselected = _read_list(project, chosen, options)
-    _add_unlisted(draft, unselected, project, chosen)
+    if not (may_have_nodes and chosen and not lines_of(chosen.read_bytes())):  # an empty file selects the nodes'
+        _add_unlisted(draft, unselected, project, chosen)
     _add_own_packages(draft, project, chosen)
     withheld = draft.withhold_credentials([chosen or project.own_list, *project.lists])
     draft.files[REQUIREMENTS] = _requirements_file(draft, project, chosen)
@@ -232,8 +236,6 @@ def _read_list(project: _Project, chosen: Path | None, options: ProjectOptions) 
 
 def _add_unlisted(draft: StoredList, unselected: _Unselected, project: _Project, chosen: Path | None) -> None:
     """Add what the model needs and the selection lacks. Locked versions win."""
-    if chosen and not lines_of(chosen.read_bytes()):  # an empty file selects the nodes' packages
-        return
     selected = set(map(name_of, draft.lines))
     if chosen and project.is_generated:
         _add_needs_of_kind(draft, unselected, project)

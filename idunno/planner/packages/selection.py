@@ -140,4 +140,4 @@ def _holds(marker: str, *, others: str, **known: str) -> bool:
         is_known = comparison[0] in (TRUE, FALSE) or comparison[1] in known or comparison[3] in known
         return comparison[0] if is_known else others
 
-    return applies(";" + _COMPARISON.sub(assume, marker), **known)
+    return applies(";" + _COMPARISON.sub(assume, marker), "", **known)

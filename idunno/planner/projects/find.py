@@ -20,6 +20,7 @@ import msgspec
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_file_name
 from idunno.base.text import some_of
+from idunno.base.version import NODE_PYTHON
 from idunno.models import model_toml
 from idunno.models.findings import Finding, Gain, Kind, Offer, Refusal, Remedy, findings_of, with_findings
 from idunno.models.hosted.web import WEB
@@ -30,9 +31,9 @@ from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.launch import Launch, Start
 from idunno.models.kinds.repositories import Choices
 from idunno.models.kinds.run_files import RunFiles
-from idunno.models.known import pythons
 from idunno.models.known.credential_files import ENV_FILE, ENV_TEMPLATE
 from idunno.planner.compat import stored_findings
+from idunno.planner.packages import own_python
 from idunno.planner.packages.choosing import LISTS, Packages, cannot_install, packages_of
 from idunno.planner.packages.selection import DEVELOPMENT
 from idunno.planner.projects import apps, own_servers, saved_models, sending
@@ -70,9 +71,9 @@ def _in_folder(path: Path, api: str, choices: Choices, options: ProjectOptions) 
             with_findings(error, Finding.outside_container(Gain.OWN_IMAGE, ""))  # if it has one, whatever the cause
         sources = [name for name in folder.files if name.endswith(".py") and not folder.tree(name).body]
         invalid = next((name for name in sources if name in folder.invalid), None)
-        if invalid is None or not (others := pythons.unmet(declared_pythons(folder, invalid))):
+        if invalid is None or not (others := own_python.unsupported(declared_pythons(folder, invalid))):
             raise
-        python = Finding.outside_container(Gain.PYTHON, others[0])
+        python = others[0]
         raise Refusal(f"{invalid} does not parse ({python}): {error}", python, *findings_of(error)) from None
 
 
@@ -299,11 +300,7 @@ def _finished(
     if folder is not None:
         found = _without_credential_stores(folder, found, launch, options)
     if kind(found.runtime).runs_code:
-        found = replace(found, other_pythons=_other_pythons(launch, folder, entry))
-        packages = packages_of(root, entry, found.files, options, is_discovered=is_discovered, modules=found.modules)
-        found, launch = _with_packages(found, launch, packages)
-        if folder is not None:
-            found, launch = _with_differences(found, launch, list(_uninstalled(folder, found, packages)))
+        found, launch = _with_environment(root, found, launch, options, folder, is_discovered=is_discovered)
     if folder is not None and (exposed := some_of(sending.exposed(folder, found.files))):
         warning = f"warning: every user can read {exposed}, which may hold credentials: see `idunno docs projects`"
         found = replace(found, notes=[*found.notes, warning])
@@ -316,6 +313,34 @@ def _finished(
     if options.env_file or not any(file.name.endswith(".py") for file in found.files):
         return found
     return _with_env_warning(root, found, folder, options)
+
+
+def _with_environment(
+    root: Path,
+    found: FoundModel,
+    launch: Launch,
+    options: ProjectOptions,
+    folder: Folder | None,
+    *,
+    is_discovered: bool,
+) -> tuple[FoundModel, Launch]:
+    """The model with its Python and its packages. An engine's are idunno's to choose."""
+    entry = _entry(found)["entry"]
+    declared = {} if options.python or kind(found.runtime).select else _declared_pythons(launch, folder, entry)
+    python = own_python.choice_for(options.python, found.files, declared)
+    packages = packages_of(
+        root,
+        entry,
+        found.files,
+        options,
+        is_discovered=is_discovered,
+        modules=found.modules,
+        may_have_nodes=NODE_PYTHON in python.allowed,
+    )
+    found, launch = _with_packages(found, launch, packages)
+    found = replace(found, files=own_python.with_choice(found.files, python))
+    added = [*own_python.unsupported(declared), *(_uninstalled(folder, found, packages) if folder else ())]
+    return _with_differences(found, launch, [one for one in added if str(one) not in found.warnings])
 
 
 def _check_applies(root: Path, found: FoundModel, options: ProjectOptions) -> None:
@@ -403,16 +428,17 @@ def _uninstalled(folder: Folder, found: FoundModel, packages: Packages) -> Itera
 
 
 def _with_differences(found: FoundModel, launch: Launch, added: Sequence[Finding]) -> tuple[FoundModel, Launch]:
+    found = replace(found, findings=[*found.findings, *added])
     if launch.start is None or not added:
         return found, launch
     start = msgspec.structs.replace(launch.start, differences=(*launch.start.differences, *map(str, added)))
-    return replace(found, findings=[*found.findings, *added]), msgspec.structs.replace(launch, start=start)
+    return found, msgspec.structs.replace(launch, start=start)
 
 
-def _other_pythons(launch: Launch, folder: Folder | None, entry: str) -> list[str]:
+def _declared_pythons(launch: Launch, folder: Folder | None, entry: str) -> dict[str, str]:
     if launch.start is not None:
-        return pythons.unmet(launch.start.pythons)
-    return pythons.unmet(declared_pythons(folder, entry)) if folder else []
+        return launch.start.pythons
+    return declared_pythons(folder, entry) if folder else {}
 
 
 def _with_env_warning(root: Path, found: FoundModel, folder: Folder | None, options: ProjectOptions) -> FoundModel:

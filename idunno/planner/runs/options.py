@@ -98,8 +98,9 @@ class ProjectOptions:
     """Whether the Procfile's `release` runs before that server. None: as in the serving version."""
     port: int = 0
     python: str = ""
+    """For the sandbox, or for a Dockerfile that idunno writes."""
     apt: tuple[str, ...] = ()
-    """These two are for a Dockerfile that idunno writes."""
+    """Only for such a Dockerfile."""
     serving_python: str = ""
     """That of the serving version, which such a Dockerfile keeps if the project allows it."""
     rebuild: bool = False

@@ -42,9 +42,7 @@ def report_exception(error: BaseException) -> None:
 def causes_of(error: BaseException) -> Iterator[Advice]:
     errors, of_libraries = chain_of(error), library_errors(error)
     for one in errors:
-        if isinstance(one, SyntaxError):
-            yield Advice(gain=Gain.NEWER_PYTHON)
-        elif isinstance(one, ModuleNotFoundError) and isinstance(one.name, str):
+        if isinstance(one, ModuleNotFoundError) and isinstance(one.name, str):
             yield Advice(gain=Gain.IMPORTED, subject=one.name.partition(".")[0])
     if any(isinstance(one, ImportError | OSError) and _MISSING_LIBRARY.search(str(one)) for one in of_libraries):
         yield Advice(gain=Gain.SYSTEM_PACKAGES)

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from idunno.models.kinds.releases import mismatches
+from idunno.base.errors import ModelFailed
+from idunno.models.findings import Gain
+from idunno.models.hosted.link_advice import Advice
+from idunno.models.kinds.releases import Mismatch, mismatches
 from idunno.models.kinds.usage import is_model_file
+from idunno.runner.interface.causes import report_cause
 
 
 class ReleaseWatch:
@@ -31,8 +35,22 @@ class ReleaseWatch:
         if name := self._watched.get(os.path.realpath(os.fsdecode(arguments[0]))):
             self._used[name] = self._others[name]
 
-    def finish(self, *, may_load_later: bool = False) -> tuple[str, ...]:
-        """Stop watching, and describe each mismatch. `may_load_later`: if no file is in use yet, a
+    def so_far(self) -> Iterator[Mismatch]:
+        return mismatches(self._used)
+
+    def finish(self, *, may_load_later: bool = False) -> tuple[Mismatch, ...]:
+        """Stop watching, and return the mismatches. `may_load_later`: if no file is in use yet, a
         request may load any of them, as Django imports its views only then."""
         self._watched = {}
         return tuple(mismatches(self._others if may_load_later and not self._used else self._used))
+
+
+def refuse_pickles(found: Iterable[Mismatch]) -> None:
+    """Raises ModelFailed. Another release may load a pickle without an error, and predict
+    otherwise."""
+    if pickles := [one for one in found if one.release.is_pickled]:
+        report_cause(Advice(gain=Gain.PYTHON))
+        raise ModelFailed(
+            f"{'; '.join(map(str, pickles))}, and could predict otherwise: {pickles[0].remedy}, or check it against "
+            "your own outputs with `--relax --expect FILE`"
+        )

@@ -19,7 +19,7 @@ _VERSION: Final = re.compile(rb'"version":\s*\[\s*(\d+),\s*(\d+),\s*(\d+)|versio
 XGBOOST_RECENT: Final = [2, 1, 4]
 """Earlier releases have no build without GPU code, and do not work with today's scikit-learn."""
 OLD_SCIKIT_LEARN: Final = "scikit-learn<1.6"
-_OLD_NUMPY: Final = 'numpy<2 ; python_version < "3.13"'
+_OLD_NUMPY: Final = "numpy<2"
 
 
 def find_xgboost(path: Path, api: str) -> Found | None:
@@ -65,7 +65,7 @@ def pickle_requirements(package: str, version: str) -> list[str]:
     if not version or numbers_of(version) >= XGBOOST_RECENT:
         return without_gpu(pinned(package, version))
     old = [_OLD_NUMPY, "setuptools<82"] if numbers_of(version) < [2] else []
-    old += ['pandas<2 ; python_version < "3.12"'] if numbers_of(version) < [1, 6] else []
+    old += ["pandas<2"] if numbers_of(version) < [1, 6] else []
     return [pinned(package, version), OLD_SCIKIT_LEARN, "pandas<3", *old]
 
 

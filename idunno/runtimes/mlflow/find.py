@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
-from idunno.base.version import NODE_PYTHON
 from idunno.models.kinds.contents import first, yaml_value
 from idunno.models.kinds.files import REQUIREMENTS, files_in, with_packages
 from idunno.models.kinds.interface import Found, Kind
@@ -34,16 +33,10 @@ def find(path: Path, api: str) -> Found | None:
         return None
     if not loader:
         raise InvalidArgument(f"{folder / DESCRIPTION} has no flavour python_function: {BY_CODE}")
-    python = yaml_value(config, "python_version").split(".")[:2]
-    notes = []
-    if python not in ([""], NODE_PYTHON.split(".")) and b"cloudpickle" in config:
-        notes.append(
-            f"{folder} was pickled by Python {'.'.join(python)}: its own functions run only on nodes with that version"
-        )
     files, needed = files_in(folder), requirements(folder)
     if (folder / REQUIREMENTS).is_file() and needed != lines_of((folder / REQUIREMENTS).read_bytes()):
         files = with_packages(files, needed)
-    return Found(files, requirements=needed, notes=notes)
+    return Found(files, requirements=needed)
 
 
 def requirements(folder: Path) -> list[str]:

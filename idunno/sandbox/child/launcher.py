@@ -1,9 +1,10 @@
 # Starts every process for a model, an installer or a training job: `python -P -S launcher.py MODULE
 # PLAN ARGUMENT...` sandboxes itself, and calls the module's `main`.
 #
-# Rule 1: the interpreter is the node's own. An environment has none, because a wheel could replace
-#         it.
-# Rule 2: no user code runs before the process is sandboxed, not even a .pth file.
+# Rule 1: the interpreter is one that the node has found. An environment's folder has none, because
+#         a wheel could replace it.
+# Rule 2: no user code runs before the process is sandboxed, not even a .pth file. What is lent to
+#         another Python counts as such, because the model's own wheels may have supplied it.
 # Rule 3: a sandboxed process cannot store bytecode. So it imports the node's own code first, unless
 #         it has an environment, whose packages must take precedence.
 from __future__ import annotations
@@ -17,22 +18,12 @@ import site
 import sys
 from typing import Any, Final, NamedTuple
 
-PYTHON: Final = (sys.executable, "-P", "-s", "-S", "-u")
+FLAGS: Final = ("-P", "-s", "-S", "-u")
 """Not -I, which ignores the hash seed. Python gets no other variable of its own."""
 HAS_CONTAINER: Final = "IDUNNO_HAS_CONTAINER"
 """This variable is set in a process that has one."""
 PACKAGES: Final = "IDUNNO_PACKAGES"
 """The variable with the folder of a process's environment, if it has one."""
-SANDBOXED: Final = (
-    "inputs",
-    "ipc",
-    "runner",
-    "runtimes",
-    "features/refusals/runner",
-    "features/training/runner",
-    "worker/environments",
-)
-"""The folders with code that only sandboxed processes import."""
 UNPACKER: Final = "idunno.worker.environments.unpack_process"
 """It is forked for each wheel, and needs only the standard library."""
 
@@ -40,7 +31,7 @@ UNPACKER: Final = "idunno.worker.environments.unpack_process"
 class Plan(NamedTuple):
     parent: int
     prefix: str
-    """`sys.prefix` of the node."""
+    """`sys.prefix` of its interpreter."""
     path: list[str]
     """Where the node finds modules."""
     environment: str
@@ -66,6 +57,9 @@ class Plan(NamedTuple):
     """The ContainerPlan of a process with a container, in whose network it then is."""
     volume: str = ""
     """As in `confine`."""
+    lent: str = ""
+    bytecode: str = ""
+    """Both as in Environment."""
 
 
 def launch() -> None:
@@ -116,7 +110,9 @@ def launch() -> None:
     if plan.environment:
         os.environ[PACKAGES] = plan.environment
         packages.use_libraries(plan.environment, plan.write)
-        packages.use_environment(plan.environment, standard, plan.path)
+        if plan.lent:
+            packages.import_lent("msgspec", [*standard, plan.lent])
+        packages.use_environment(plan.environment, standard, plan.path, plan.lent)
     entry = importlib.import_module(module)
     gc.freeze()
     gc.enable()
@@ -133,44 +129,20 @@ def _import_own_code(module: str, plan: Plan, package: str) -> None:
 
 def _prepare_imports(plan: Plan, package: str) -> None:
     """Make the node's packages usable in the sandbox. `package`: the folder of idunno's code."""
-    from idunno.sandbox.child import packages, stand_ins
+    from idunno.sandbox.child import bytecode, packages, stand_ins
     from idunno.sandbox.child.start_method import fork_by_default
 
-    for name in SANDBOXED:
-        _compile(os.path.join(package, name))
+    bytecode.store(package, plan.bytecode)
     if plan.is_confined:
         stand_ins.install()  # before any module binds the originals
     else:  # only then can it start processes
         fork_by_default()
     if plan.gpu_path:
         packages.use_gpu_packages(plan.gpu_path)
-    if plan.environment:
-        packages.import_from_node("msgspec", plan.path)  # the protocol must not depend on a model's
-    else:
+    if not plan.environment:
         packages.use_node_packages(plan.path)
-
-
-def _compile(folder: str) -> None:
-    """Store the bytecode of a folder."""
-    if os.access(folder, os.W_OK) and not _is_compiled(folder):
-        import compileall
-
-        compileall.compile_dir(folder, quiet=2)
-
-
-def _is_compiled(folder: str) -> bool:
-    """Whether all its bytecode is current. compileall takes several times as long to see that."""
-    sources = ((parent, name) for parent, _, names in os.walk(folder) for name in names if name.endswith(".py"))
-    for parent, name in sources:
-        try:
-            modified_s = int(os.stat(f"{parent}/{name}").st_mtime)
-            with open(f"{parent}/__pycache__/{name[:-3]}.{sys.implementation.cache_tag}.pyc", "rb", 0) as bytecode:
-                header = bytecode.read(12)
-        except OSError:
-            return False
-        if int.from_bytes(header[8:], "little") != modified_s:  # PEP 552
-            return False
-    return True
+    elif not plan.lent:
+        packages.import_lent("msgspec", plan.path)  # the protocol must not depend on a model's
 
 
 if __name__ == "__main__":

@@ -2,10 +2,10 @@
 #
 # Rule 1: with an environment, the path has the standard library and that environment. So a model
 #         does not depend on what else one worker happens to have.
-# Rule 2: idunno's own code runs in the same process. It borrows from the node's packages what the
-#         environment lacks, and otherwise uses the environment's, such as its numpy.
+# Rule 2: idunno's own code runs in the same process. It borrows what the environment lacks, from
+#         the node's packages or those for its Python, and otherwise uses the environment's.
 # Rule 3: tables must be readable for every model. pyarrow does not declare which numpy and pandas
-#         it needs, so pip may choose one that fails beside them. The node's then takes its place.
+#         it needs, so pip may choose one that fails beside them. The lent one then takes its place.
 # Rule 4: a lent package can be imported, but no library prefers it to what the model has listed.
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import os
 import re
 import site
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from importlib.machinery import ModuleSpec, PathFinder
 from typing import Any, Final
 
@@ -47,8 +47,8 @@ def use_node_packages(path: Sequence[str]) -> None:
             site.addsitedir(entry)  # some editable installs are found only through a .pth file
 
 
-def import_from_node(module: str, path: Sequence[str]) -> None:
-    """Import the node's module, but let the environment override its dependencies."""
+def import_lent(module: str, path: Sequence[str]) -> None:
+    """Import the module from `path`, but let the environment override its dependencies."""
     before = set(sys.modules)
     sys.path[:] = path
     importlib.import_module(module)
@@ -56,12 +56,15 @@ def import_from_node(module: str, path: Sequence[str]) -> None:
         del sys.modules[name]
 
 
-def use_environment(folder: str, standard: Sequence[str], node_path: Sequence[str]) -> None:
-    """This runs the .pth files of the environment: sandbox the process first."""
+def use_environment(folder: str, standard: Sequence[str], node_path: Sequence[str], lent: str = "") -> None:
+    """`lent`: as in Environment. This runs the .pth files of `folder`: sandbox the process
+    first."""
     sys.path[:] = standard
-    sys.meta_path.append(_Lender(node_path))
-    if has_unusable_pyarrow(os.listdir(folder)):
-        sys.meta_path.insert(0, _NodeFinder(node_path, ["pyarrow"]))
+    lent_path = [lent] if lent else node_path
+    sys.meta_path.append(_Lender(lent_path, node_path))
+    matches = (re.fullmatch(r"(\w+)-(.+)\.dist-info", name) for name in os.listdir(folder))
+    if has_unusable_pyarrow({match[1]: match[2] for match in matches if match}):
+        sys.meta_path.insert(0, _PathFinder(lent_path, ["pyarrow"]))
     site.addsitedir(folder)
 
 
@@ -86,7 +89,7 @@ def keep_own_defaults(folder: str) -> None:
 
 def use_gpu_packages(path: Sequence[str]) -> None:
     """These must fit the machine's driver, so no environment replaces them."""
-    sys.meta_path.insert(0, _NodeFinder(path, ["onnxruntime", "onnxruntime_ep_webgpu", "pynvml"]))
+    sys.meta_path.insert(0, _PathFinder(path, ["onnxruntime", "onnxruntime_ep_webgpu", "pynvml"]))
 
 
 def use_libraries(folder: str, own: str) -> None:
@@ -99,28 +102,38 @@ def use_libraries(folder: str, own: str) -> None:
         os.symlink(f"{folder}/{LIBRARIES}", searched)
 
 
-def has_unusable_pyarrow(names: Iterable[str]) -> bool:
-    """`names`: those in the folder of an environment."""
-    matches = (re.fullmatch(r"(\w+)-(\d+(\.\d+)*).*\.dist-info", name) for name in names)
-    versions = {match[1]: tuple(map(int, match[2].split("."))) for match in matches if match}
+def has_unusable_pyarrow(versions: Mapping[str, str]) -> bool:
+    """`versions`: of the packages in an environment."""
     if "pyarrow" not in versions:
         return False
-    has_numpy_1, has_old_pandas = versions.get("numpy", (2,)) < (2,), versions.get("pandas", (3,)) < (2, 2, 2)
-    if versions["pyarrow"] >= (26,):
-        return has_numpy_1 or has_old_pandas
-    return versions["pyarrow"] < (16,) and not has_numpy_1
+    if _numbers(versions["pyarrow"]) >= (26,):
+        return needs_old_pyarrow(versions)
+    return _numbers(versions["pyarrow"]) < (16,) and _numbers(versions.get("numpy", "2")) >= (2,)
 
 
-class _NodeFinder:
-    def __init__(self, path: Sequence[str], modules: Iterable[str] = LENT) -> None:
-        self._path, self._modules = list(path), set(modules)
+def needs_old_pyarrow(versions: Mapping[str, str]) -> bool:
+    """Whether releases from 26 on fail beside these packages."""
+    return _numbers(versions.get("numpy", "2")) < (2,) or _numbers(versions.get("pandas", "3")) < (2, 2, 2)
+
+
+def _numbers(version: str) -> tuple[int, ...]:
+    return tuple(map(int, re.findall(r"\d+", version)))
+
+
+class _PathFinder:
+    def __init__(self, path: Sequence[str], modules: Iterable[str]) -> None:
+        self._paths = dict.fromkeys(modules, path)
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        return PathFinder.find_spec(name, self._path) if name in self._modules else None
+        return PathFinder.find_spec(name, self._paths[name]) if name in self._paths else None
 
 
-class _Lender(_NodeFinder):
-    """The last finder that Python tries."""
+class _Lender(_PathFinder):
+    """The last finder that Python tries. Plug-ins come from the node under every Python."""
+
+    def __init__(self, lent_path: Sequence[str], node_path: Sequence[str]) -> None:
+        super().__init__(lent_path, LENT)
+        self._lent_path, self._node_path = list(lent_path), list(node_path)
 
     def find_distributions(self, context: Any) -> Iterator[Any]:
         """For `importlib.metadata`: libraries look up each other's versions, and idunno its
@@ -130,9 +143,9 @@ class _Lender(_NodeFinder):
         # Not PathFinder's: the package importlib_metadata, which MLflow imports, deletes that one.
         from importlib.metadata import DistributionFinder, MetadataPathFinder
 
-        asked = DistributionFinder.Context(name=context.name, path=self._path)
-        for found in MetadataPathFinder.find_distributions(asked):
+        path = self._node_path if context.name is None else self._lent_path
+        for found in MetadataPathFinder.find_distributions(DistributionFinder.Context(name=context.name, path=path)):
             modules = {point.module.partition(".")[0] for point in found.entry_points.select(group=PLUG_INS)}
-            self._modules |= modules
+            self._paths |= dict.fromkeys(modules, path)
             if modules or context.name is not None:
                 yield found

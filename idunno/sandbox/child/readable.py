@@ -36,9 +36,8 @@ def node_python(library_path: str = "") -> NodePython:
     """`library_path`: LD_LIBRARY_PATH."""
     entries = sys.path if sys.flags.safe_path else sys.path[1:]  # the first is the working directory
     path = list(dict.fromkeys(os.path.abspath(entry) for entry in entries if entry))
-    libraries = [os.path.join(prefix, name) for prefix in (sys.base_prefix, sys.prefix) for name in ("lib", "lib64")]
+    libraries = [*of_interpreter(sys.base_prefix), *of_interpreter(sys.prefix)]
     read = [*SYSTEM, *libraries, os.path.dirname(idunno.__file__), *filter(os.path.isabs, library_path.split(":"))]
-    read += (os.path.join(sys.base_prefix, name) for name in OF_CONDA)
     listed = []
     for entry in map(Path, path):
         if entry.name in SITES or not entry.is_dir() or any(entry.is_relative_to(one) for one in libraries):
@@ -47,6 +46,11 @@ def node_python(library_path: str = "") -> NodePython:
             listed.append(str(entry))
             read += (str(one) for one in entry.glob("*") if _is_code(one))
     return NodePython(path, list(dict.fromkeys(read)), listed)
+
+
+def of_interpreter(prefix: str) -> list[str]:
+    """What a process needs of a Python's installation."""
+    return [os.path.join(prefix, name) for name in ("lib", "lib64", *OF_CONDA)]
 
 
 def holder_of(secret: str, read: list[str]) -> str:

@@ -19,7 +19,8 @@ from idunno.ipc.last_lines import LastLines
 from idunno.ipc.patience import Patience
 from idunno.ipc.spawn import ending
 from idunno.sandbox.child import fork_server
-from idunno.sandbox.child.launcher import PYTHON, Plan
+from idunno.sandbox.child.launcher import FLAGS, Plan
+from idunno.sandbox.host.environment import OWN_INTERPRETER, Interpreter
 
 START_S: Final = 120.0
 """Enough to start Python on an overloaded machine."""
@@ -36,8 +37,8 @@ class ForkServer:
     Such a process has no descriptor but its standard error, and runs no exit handlers.
     """
 
-    def __init__(self, module: str) -> None:
-        self._module = module
+    def __init__(self, module: str, interpreter: Interpreter = OWN_INTERPRETER) -> None:
+        self._module, self.interpreter = module, interpreter
         self._running: _Running | None = None
 
     async def fork(
@@ -77,7 +78,7 @@ class ForkServer:
             await server.wait()
 
     async def _start(self, variables: Mapping[str, str]) -> _Running:
-        command = (*PYTHON, fork_server.__file__, str(os.getpid()), self._module)
+        command = (self.interpreter.executable, *FLAGS, fork_server.__file__, str(os.getpid()), self._module)
         ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         try:
             with theirs:

@@ -14,7 +14,6 @@ import json
 import logging
 import os
 import signal
-import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from functools import cached_property
@@ -30,8 +29,9 @@ from idunno.sandbox.cards.hold import CardHold
 from idunno.sandbox.cards.plan import CardPlan
 from idunno.sandbox.child import java, launcher
 from idunno.sandbox.child.container_usage import Usage, UsageFile
-from idunno.sandbox.child.readable import holder_of, node_python
+from idunno.sandbox.child.readable import holder_of, node_python, of_interpreter
 from idunno.sandbox.host.connect_calls import supervise_connects
+from idunno.sandbox.host.environment import NODES_OWN, OWN_INTERPRETER, Environment, Interpreter
 from idunno.sandbox.host.limits import CACHE_MARGIN, Limits, PrintMeter, above_own_limit, exceeded_limit, memory_of
 from idunno.sandbox.host.memory_guard import MemoryGuard
 from idunno.sandbox.host.process_folders import ProcessFolder, ProcessFolders
@@ -318,13 +318,22 @@ class Sandboxes:
         await self._folders.remove_leftovers()
         await self.podman.remove_leftovers()
 
+    def _readable_of(self, interpreter: Interpreter) -> list[str]:
+        """What its processes read beyond the node's Python. Raises OSError."""
+        if interpreter == OWN_INTERPRETER:
+            return []
+        read = of_interpreter(interpreter.prefix)
+        if not self.unconfined and (holder := holder_of(self.directory, read)):
+            raise OSError(f"the node's directory is below {holder}, which Python {interpreter.version} must read")
+        return read
+
     async def start(
         self,
         module: str,
         arguments: Sequence[str] = (),
         *,
         inherited: Sequence[int] = (),
-        environment: str = "",
+        environment: Environment = NODES_OWN,
         read: Sequence[str] = (),
         network: bool = False,
         ports: tuple[int, ...] = (),
@@ -342,30 +351,33 @@ class Sandboxes:
     ) -> Sandbox:
         """Start a process that calls `main` of the module. Raises OSError.
 
-        `inherited`: descriptors. `environment`: the folder with its packages; "": it has the
-        node's. `read`: what else it may read. `listens`: it may listen on a Unix socket. `gpu`: the
-        one that it may use. `ports`: its `network` has only these, over TCP. `image`: that of its
-        container. `memory_limit`: as in Sandbox, for the size of that one's /dev/shm. `forks`: the
-        server that forks it; None: it is a new interpreter. `links`: as in ContainerPlan.
-        `cards`: the GPUs of its container, which starts when earlier ones have left them.
-        `caches`: its cache directories.
+        `inherited`: descriptors. `read`: what else it may read. `listens`: it may listen on a Unix
+        socket. `gpu`: the one that it may use. `ports`: its `network` has only these, over TCP.
+        `image`: that of its container. `memory_limit`: as in Sandbox, for the size of that one's
+        /dev/shm. `forks`: the server that forks it; None: it is a new interpreter. `links`: as in
+        ContainerPlan. `cards`: the GPUs of its container, which starts when earlier ones have left
+        them. `caches`: its cache directories.
         """
         loop, limits = asyncio.get_running_loop(), limits or self.limits
+        interpreter = environment.interpreter if forks is None else forks.interpreter
+        of_python = [*self._readable_of(interpreter), environment.folder, environment.lent, environment.bytecode]
         folder = await self._folders.fixed(volume.model) if volume and not image else self._folders.new()
         own = folder.own
         plan = launcher.Plan(
             parent=os.getpid(),
-            prefix=sys.prefix,
+            prefix=interpreter.prefix,
             path=self._python.path,
-            environment=environment,
+            environment=environment.folder,
             is_confined=self._is_confined,
-            read=[*self._python.read, folder.given, *filter(None, [environment, *read])],
+            read=[*self._python.read, folder.given, *filter(None, [*of_python, *read])],
             listed=self._python.listed,
             write=own,
             network=network,
             ports=ports,
             file_bytes_max=2 * limits.disk_bytes,  # the monitor acts first, with a better message
             listens=listens,
+            lent=environment.lent,
+            bytecode=environment.bytecode,
         )
         given = {name: value for name, value in (variables or {}).items() if not name.startswith("PYTHON")}
         # Without the last, joblib warns at each start that it cannot have more processes.
@@ -397,7 +409,7 @@ class Sandboxes:
             supervisor = supervise_connects() if plan.ports and self._is_confined else None
             if supervisor is not None:
                 plan, inherited = plan._replace(supervisor=supervisor.fileno()), (*inherited, supervisor.fileno())
-            if libraries := await in_thread(folder.make, environment):
+            if libraries := await in_thread(folder.make, environment.folder):
                 inherited_path = self._variables.get("LD_LIBRARY_PATH")
                 overrides["LD_LIBRARY_PATH"] = f"{libraries}:{inherited_path}" if inherited_path else libraries
             pipes, variables = Pipes(loop), {**self._variables, **VARIABLES, **overrides, **given, **HASH_SEED}
@@ -407,7 +419,7 @@ class Sandboxes:
             else:
                 transport, _ = await loop.subprocess_exec(
                     lambda: pipes,
-                    *(*launcher.PYTHON, launcher.__file__, module, json.dumps(plan), *arguments),
+                    *(interpreter.executable, *launcher.FLAGS, launcher.__file__, module, json.dumps(plan), *arguments),
                     pass_fds=inherited,
                     stdin=asyncio.subprocess.PIPE,
                     stdout=asyncio.subprocess.PIPE,
@@ -429,7 +441,7 @@ class Sandboxes:
             transport,
             pipes,
             limits,
-            [environment] if environment else self._python.path,
+            [environment.folder] if environment else self._python.path,
             self._guard,
             container,
             volume,

@@ -16,7 +16,7 @@ from idunno.base.errors import Conflict, InvalidArgument, NotFound, NotLeader, P
 from idunno.base.ids import NodeId
 from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine.permissions import owns, present_actor
-from idunno.coordinator.state_machine.schema.commands import CompleteTask, FailAttempt, PlanJob, ReportWorker
+from idunno.coordinator.state_machine.schema.commands import CompleteTask, FailAttempt, PlanJob, ReportWorker, Unassign
 from idunno.coordinator.state_machine.schema.dataset_commands import CommitDataset, CompleteSplit, PlanDataset
 from idunno.coordinator.state_machine.schema.records import versions_of
 from idunno.coordinator.state_machine.state.attempts import ATTEMPTS_ALLOWED
@@ -196,13 +196,19 @@ class WorkerCalls:
         return failed.error if is_owner else without_lines(failed.error)
 
     async def worker_report(self, call: Call[WorkerReport]) -> Empty:
-        request = call.request
-        self._leader_for(call, request.node)
+        request, leading = call.request, self._leader_for(call, call.request.node)
+        record = self._cluster.machine.registry.version(request.model, request.version)
+        if request.lacks_python and record is not None and leading.holders.has_other_for(record, request.node):
+            # A failure would count against the version, although the next worker may have its
+            # Python.
+            unassign = Unassign(request.model, request.version, request.node, request.error)
+            await self._cluster.propose(unassign, actor=call.actor, timeout_s=left_s(call))
+            return Empty()
         if self._is_recorded(request):
             return Empty()
         is_alone = len(self._cluster.machine.roster.nodes()) == 1
         is_final = (
-            request.is_final or (request.recurs and is_alone) or self._was_last_chance(request)
+            request.is_final or request.lacks_python or (request.recurs and is_alone) or self._was_last_chance(request)
         ) and self._cluster.machine.roster.machine_version >= 5
         outage_ms = self._outage_ms(request)
         command = ReportWorker(request.model, request.version, request.node, request.error, outage_ms, is_final)

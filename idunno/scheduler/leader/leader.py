@@ -277,6 +277,7 @@ class SchedulerLeader:
         self.holders.mismatched[request.node] = request.mismatched
         self.holders.restarts[request.node] = request.restarts
         self.holders.record_network(request.node, request.network_for, has_relay=request.has_relay)
+        self.holders.record_pythons(request.node, set(request.lacks_python))
         self.holders.record_replicas(request.node, request.replicas)
         if self.holders.unconfined.record(request.node, request.unconfined):
             self.holders.check_all()

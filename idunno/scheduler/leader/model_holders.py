@@ -26,7 +26,7 @@ from idunno.coordinator.state_machine.schema.records import (
 )
 from idunno.models.hosted.network import NetworkFor, NetworkSupport
 from idunno.scheduler.core.common.config import SchedulerConfig
-from idunno.scheduler.core.common.messages import ReplicaReport
+from idunno.scheduler.core.common.messages import Key, ReplicaReport
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.placement import holders
 from idunno.scheduler.core.placement.assignments import Assigned
@@ -62,6 +62,7 @@ class ModelHolders:
         self._now_ms, self._schedule = now_ms, schedule
         self._failed_setups, self.unconfined = FailedSetups(), Unconfined()
         self._networks: dict[NodeId, NetworkSupport] = {}  # as their last polls said
+        self._lack_python: dict[NodeId, set[Key]] = {}  # likewise, and as their reports said since
         self.mismatched: dict[NodeId, list[str]] = {}  # as in each worker's last poll
         self.restarts: dict[NodeId, dict[str, int]] = {}  # likewise
         # Workers that may try again to set up a version that they failed to set up.
@@ -123,6 +124,18 @@ class ModelHolders:
             self._networks[node] = support
             self.check_all()
 
+    def record_pythons(self, node: NodeId, lacking: set[Key]) -> None:
+        """`lacking`: the versions whose interpreter the node cannot get."""
+        self.due.update(dict.fromkeys(sorted(model for model, _ in self._lack_python.pop(node, set()) ^ lacking)))
+        if lacking:
+            self._lack_python[node] = lacking
+
+    def has_other_for(self, record: ModelRecord, node: NodeId) -> bool:
+        """Record that the node lacks the version's Python. Returns whether another may have it."""
+        self._lack_python.setdefault(node, set()).add((record.model, record.version))
+        others = set(self.candidates(record, deployer_of(record))) - self._without_python(record)
+        return bool(others - self.paused_for(record.model))
+
     def candidates(self, version: ModelRecord | Deploy, deployer: str) -> list[NodeId]:
         """The present nodes that may hold this version."""
         machine = self._cluster.machine
@@ -137,7 +150,8 @@ class ModelHolders:
 
     def _eligible(self, version: ModelRecord | Deploy, deployer: str) -> list[NodeId]:
         roster = self._cluster.machine.roster
-        choose = holders.eligible_among if version.needs or self._has_ports(version) else holders.eligible
+        is_limited = version.needs or self._has_ports(version) or self._without_python(version)
+        choose = holders.eligible_among if is_limited else holders.eligible
         nodes = choose(self._nodes_for(version, deployer), self._me, self._config.scheduler_works)
         return self.unconfined.candidates(nodes, roster, deployer, version.runtime)
 
@@ -219,16 +233,24 @@ class ModelHolders:
     def _has_ports(self, version: ModelRecord | Deploy) -> bool:
         return bool(version.access.ports or self._cluster.machine.configs.of(version.model).network)
 
+    def _without_python(self, version: ModelRecord | Deploy) -> set[NodeId]:
+        if isinstance(version, Deploy):
+            return set()
+        return {node for node, keys in self._lack_python.items() if (version.model, version.version) in keys}
+
     def _fit(self, record: ModelRecord) -> set[NodeId]:
         return {node.node for node in self._nodes_for(record, deployer_of(record))}
 
     def _nodes_for(self, version: ModelRecord | Deploy, deployer: str) -> list[NodeRecord]:
-        """The nodes that meet its needs, and would give it its ports. If none would, they are all
-        tried, so that the deployer sees their reasons."""
+        """The nodes that meet its needs, and would give it its Python and ports. If none would,
+        they are all tried, so that the deployer sees their reasons."""
         roster = self._cluster.machine.roster
         fit = fitting.nodes_for(roster, version)
         if need := fitting.gpu_bytes(version.needs, version.files):
             fit = [node for node in fit if max(self.replicas.unreserved_bytes(node.node)) >= need]
+        if without := self._without_python(version):
+            others = [node for node in fit if node.node not in without]
+            fit = others if any(node.presence == "present" for node in others) else fit
         if not self._has_ports(version):
             return fit
         is_container, is_admin = bool(version.needs.container), is_trusted(roster, deployer)

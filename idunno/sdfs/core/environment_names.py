@@ -22,10 +22,6 @@ PACKAGE_CACHE: Final = "IDUNNO_PACKAGE_CACHE"
 """The variable with the folder in which the node of `idunno try` keeps packages beyond its end."""
 
 
-def requirements_file(files: Sequence[ModelFile]) -> ModelFile | None:
-    return next((file for file in files if file.path == requirements.NAME), None)
-
-
 def is_wheel(path: str) -> bool:
     """Whether the file of a model is one of the packages that it brings."""
     return path.startswith(requirements.WHEELS) and path.endswith(".whl")

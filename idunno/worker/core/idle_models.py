@@ -14,6 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Container
 from typing import Final, NamedTuple
 
+from idunno.sandbox.host.environment import NODES_OWN, Environment
 from idunno.worker.core.held_model import Model
 from idunno.worker.core.model_memory import Key, ModelMemory
 
@@ -32,7 +33,7 @@ class Spare(NamedTuple):
     """What a process has imported before it gets a model. Libraries read `threads` at that time."""
 
     runtime: str = ""
-    environment: str = ""
+    environment: Environment = NODES_OWN
     threads: int = 0
 
 

@@ -10,6 +10,7 @@ from idunno.models.hosted.devices import NO_CARDS, Cards, Gpu
 from idunno.models.hosted.links import Link
 from idunno.models.timeouts import NO_TIMEOUTS, TimeoutSettings
 from idunno.sandbox.caches.plan import Caches
+from idunno.sandbox.host.environment import NODES_OWN, Environment
 from idunno.sandbox.volumes.layout import VolumeMount
 
 
@@ -70,7 +71,7 @@ class ProcessSpec:
     """How a process runs. `settings` take effect at the load of its model, and all else at its
     start: a sandbox cannot be widened later."""
 
-    environment: str = ""  # the folder with its packages; "": it has the node's
+    environment: Environment = NODES_OWN
     network: Network | None = None
     listens: bool = False  # as in Kind
     gpu: Gpu | None = None

@@ -28,7 +28,6 @@ from idunno.worker.environments.preferences import Wanted
 
 SINGLE_STEPS: Final = 4
 """After these, a package moves by minor releases: boto3 has hundreds of patches in each."""
-_BROKEN: Final = applying(undeclared.BROKEN.split())
 _parsed: Final = cache(Requirement)
 
 
@@ -49,10 +48,11 @@ class Fitting:
 
     def __init__(self, wanted: Wanted, wheels: Callable[[str], Mapping[Version, bool]]) -> None:
         self._mode, self._wheels = wanted.mode, cache(wheels)
+        self._python, self._broken = wanted.python, applying(undeclared.BROKEN.split(), python=wanted.python)
         self.releases = cache(self._releases)
         self._written = defaultdict[str, SpecifierSet](SpecifierSet)
         self._required: dict[str, set[str]] = {}  # with their extras
-        lines = applying(wanted.lines, wanted.mode)
+        lines = applying(wanted.lines, wanted.mode, wanted.python)
         self._brought = {name_of(line) for line in lines if line.startswith(WHEELS)}
         self._hashed = {name_of(line.removeprefix(CONSTRAINT)) for line in lines if split_hashes(line)[1]}
         lock, self._is_exact = wanted.options.lock, wanted.is_exact
@@ -70,6 +70,7 @@ class Fitting:
                 self._required.setdefault(name_of(one.name), set()).update(one.extras)
         self._left_out = {name for name, specifier in self._written.items() if NEVER in map(str, specifier)}
         self._preferred = {name_of(one[0]): one for one in wanted.preferences}
+        self._saved = wanted.preferences
         adds_setuptools = lock.has_setuptools if lock and self._is_exact else bool(wanted.mode)
         if adds_setuptools and NO_DEPS not in lines and self.releases("setuptools"):
             self._preferred["setuptools"] = [undeclared.SETUPTOOLS]
@@ -84,14 +85,16 @@ class Fitting:
         found = sorted(self._wheels(name), reverse=True)
         if not self._mode or name in self._hashed:
             return found
-        broken = [_specifier(line) for line in _BROKEN if name_of(line) == name]
+        working = self._working(name)
+        return found if self._keeps_pins and not _within(self._written.get(name, SpecifierSet()), working) else working
+
+    def _working(self, name: str) -> list[Version]:
+        found = sorted(self._wheels(name), reverse=True)
+        broken = [_specifier(line) for line in self._broken if name_of(line) == name]
         for line in (line for line in undeclared.NEEDS if name_of(line) == name and _within(_specifier(line), found)):
             needs = [(_specifier(one), self._wheels(name_of(one))) for one in undeclared.NEEDS[line].split()]
             broken += [_specifier(line) for wanted, there in needs if there and not _within(wanted, there)]
-        working = [version for version in found if not any(_within(one, [version]) for one in broken)]
-        if self._keeps_pins and not _within(self._written.get(name, SpecifierSet()), working):
-            return found
-        return working
+        return [version for version in found if not any(_within(one, [version]) for one in broken)]
 
     def follows(self, parent: str, version: Version, dependency: str) -> bool:
         """Whether pip gets a dependency that a release declares (rule 4)."""
@@ -109,9 +112,24 @@ class Fitting:
         names = (name for name in self._required if not self.is_left_out(name) and name not in self._brought)
         return {name: f"{name}{self._written[name]}" for name in names if not self._options(name)}
 
-    def written(self, name: str) -> SpecifierSet:
-        """The releases that the list allows."""
-        return self._written[name]
+    def unmet(self) -> list[str]:
+        """The requirements of which no release has a wheel that works, whatever might move."""
+        names = (name for name in self._required if name not in self._left_out | self._brought)
+        return [f"{name}{self._written[name]}" for name in names if not self._has(name, self._written[name])]
+
+    def missed(self) -> list[str]:
+        """The saved releases that have no wheel, or lack one for what they need."""
+
+        def is_met(preference: Sequence[str]) -> bool:
+            release, *beside = (line.removeprefix(CONSTRAINT) for line in applying(preference, python=self._python))
+            needed = (line for line in beside if name_of(line) in {"numpy", *self._required})
+            return all(self._has(name_of(line), _specifier(line)) for line in (release, *needed))
+
+        met = {name_of(one[0]).removesuffix("-cpu") for one in self._saved if is_met(one)}
+        return [one[0] for one in self._saved if name_of(one[0]).removesuffix("-cpu") not in met]
+
+    def _has(self, name: str, specifier: SpecifierSet) -> bool:
+        return bool(_within(specifier, self._working(name)))
 
     def is_left_out(self, name: str) -> bool:
         return name in self._left_out or (self._may_move(name) and not self.releases(name))
@@ -136,7 +154,9 @@ class Fitting:
         installed = {*declared, *self._required} - self._waived - self._brought
         needs = _rows(undeclared.NEEDS, name, version)
         contemporaries = _rows(undeclared.CONTEMPORARIES, name, version)
-        preferred = [line.removeprefix(CONSTRAINT) for line in applying(self._preferred.get(name, ())[1:])]
+        preferred = [
+            line.removeprefix(CONSTRAINT) for line in applying(self._preferred.get(name, ())[1:], python=self._python)
+        ]
         lines = [line for line in (*needs, *contemporaries, *preferred) if name_of(line) in installed]
         return [line for line in lines if self._can_meet(line, is_needed=line in needs)]
 

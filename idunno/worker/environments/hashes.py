@@ -33,7 +33,7 @@ class HashedPin:
 def hashed_pins(wanted: Wanted) -> dict[str, HashedPin]:
     """Those that apply here, by package. A file must satisfy every line about it."""
     found: dict[str, HashedPin] = {}
-    for line in applying(wanted.lines, wanted.mode):
+    for line in applying(wanted.lines, wanted.mode, wanted.python):
         requirement, listed = split_hashes(line.removeprefix(CONSTRAINT))
         if hashes := frozenset(map(str.lower, listed)):
             name = name_of(requirement)

@@ -4,37 +4,39 @@
 #      The names that are used here are the same in all releases that pyproject.toml admits.
 from __future__ import annotations
 
-import json
 import os
 import re
 import sys
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import cache, partial
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
+import msgspec
 from packaging.specifiers import InvalidSpecifier, SpecifierSet
 from packaging.version import InvalidVersion, Version
 
 from idunno.base.text import some_of
 from idunno.models.findings import Gain
 from idunno.models.hosted.link_advice import Advice
+from idunno.models.known.pythons import SUPPORTED
 from idunno.models.requirements import BUILD, CONSTRAINT, RELAX
 from idunno.models.requirements.indexes import is_cuda
 from idunno.models.requirements.lines import name_of
 from idunno.worker.environments.fitting import Demand, Fitting
 from idunno.worker.environments.hashes import HashedPin, hashed_pins
-from idunno.worker.environments.preferences import CUDA_FOUND, REFUSAL, Wanted
-from idunno.worker.environments.python_limits import PythonLimits
+from idunno.worker.environments.index_files import IndexFiles
+from idunno.worker.environments.preferences import CUDA_FOUND, RANKING, REFUSAL, Ranking, Wanted
+from idunno.worker.pythons.ranking import Shortfall, ranked
 
 TURNS_MAX: Final = 200
 """Each turn settles one conflict, or passes over one release."""
 LISTED_CHARACTERS_MAX: Final = 510
 """An error in the log has at most 1,000."""
-PYTHON: Final = f"Python {sys.version_info.major}.{sys.version_info.minor}"
 _CUDA_TORCH: Final = re.compile(r"torch-([^-+]+-.*manylinux.*x86_64|[^-]+\+cu\d)")
 """Such a wheel has up to 2.5 GB itself, and pip may download it to learn its dependencies."""
 
@@ -42,19 +44,30 @@ _CUDA_TORCH: Final = re.compile(r"torch-([^-+]+-.*manylinux.*x86_64|[^-]+\+cu\d)
 def install(wanted: Wanted) -> None:
     """Make pip look up all requirements first, and with a mode take turns with a Fitting."""
     resolver = _pip("resolution.resolvelib.resolver").Resolver
-    original, limits = resolver.resolve, PythonLimits()
+    original, files = resolver.resolve, IndexFiles()
 
     def resolve(self: Any, roots: list[Any], check_supported_wheels: bool) -> Any:
         finder = self.factory._finder
         candidates = cache(partial(_with_listed_hashes, finder.find_all_candidates, hashed_pins(wanted)))
         fixed = [one for one in roots if one.constraint or one.link] if wanted.mode else []
         fitting = Fitting(wanted, lambda name: _releases(name, candidates(name), fixed))
+
+        def shortfall(python: str) -> Shortfall:
+            def releases(name: str) -> dict[Version, bool]:
+                candidates(name)  # so that pip reads its pages
+                return dict.fromkeys(files.releases(name, python), False)
+
+            return Shortfall.of(Fitting(replace(wanted, python=f"{python}.99"), releases))
+
+        if wanted.others and Shortfall.of(fitting):
+            shortfalls = {python: shortfall(python) for python in (wanted.version, *wanted.others)}
+            _end_with(RANKING, ranked(shortfalls, may_move=wanted.mode == RELAX))
         if lacking := fitting.lacking():
             is_private = not lacking.keys().isdisjoint(wanted.options.private)
-            python = limits.newer_python({name: fitting.written(name) for name in lacking})
-            _refuse(
-                _no_wheel(lacking, fitting, python), wanted, Gain.ANY_PACKAGES, is_private=is_private, python=python
-            )
+            others = (one for one in reversed(SUPPORTED) if one != wanted.version and not shortfall(one).lacking)
+            python = "" if is_private else next(others, "")
+            why = _no_wheel(lacking, fitting, wanted)
+            _refuse(why, wanted, "" if python else Gain.ANY_PACKAGES, is_private=is_private, python=python)
         if not wanted.mode:
             return original(self, roots, check_supported_wheels)
         finder.find_all_candidates = lambda name: _among(candidates(name), set(fitting.releases(name_of(name))))
@@ -68,10 +81,13 @@ def install(wanted: Wanted) -> None:
             if not fitting.settle(_conflicts(causes)):
                 break
         needs = {f"{parent or 'the list'} needs {str(one).partition(';')[0]}": 0 for one, parent in causes}
-        _refuse(f"no wheels for {PYTHON} work together: {some_of(list(needs))[:LISTED_CHARACTERS_MAX]}", wanted)
+        _refuse(
+            f"no wheels for Python {wanted.version} work together: {some_of(list(needs))[:LISTED_CHARACTERS_MAX]}",
+            wanted,
+        )
 
     resolver.resolve = resolve
-    limits.watch_pip()
+    files.watch_pip()
     _announce_cuda()
 
 
@@ -145,12 +161,11 @@ def _conflicts(causes: Iterable[Any]) -> dict[str, list[Demand]]:
     return {name: [Demand(parent, list(its.values())) for parent, its in found[name].items()] for name in found}
 
 
-def _no_wheel(lacking: dict[str, str], fitting: Fitting, newer_python: str) -> str:
+def _no_wheel(lacking: dict[str, str], fitting: Fitting, wanted: Wanted) -> str:
     pins = [pin if fitting.releases(name) else f"{pin} (in any release)" for name, pin in lacking.items()]
     texts = (", ".join(pins), *(some_of(list(lacking), most) for most in range(len(pins), -1, -1)))
     listed = next(text for text in texts if len(text) <= LISTED_CHARACTERS_MAX)
-    needed = f" (at least Python {newer_python} is needed)" if newer_python else ""
-    return f"the workers' index has no wheel that works on {PYTHON} for {listed}{needed}"
+    return f"the workers' index has no wheel that works on Python {wanted.version} for {listed}"
 
 
 def _refuse(why: str, wanted: Wanted, gain: str = "", *, is_private: bool = False, python: str = "") -> NoReturn:
@@ -164,10 +179,16 @@ def _refuse(why: str, wanted: Wanted, gain: str = "", *, is_private: bool = Fals
         advice = (
             f"add the project's index to each worker with `pip config set global.extra-index-url {named[0]}`, {advice}"
         )
+    if python:
+        advice = f"deploy with `--python {python}`, which has wheels, {advice}"
     if wanted.mismatch:
-        why, advice = f"{wanted.mismatch}, and {why}", f"lock it for {PYTHON}, run nodes on its Python, {advice}"
+        why, advice = f"{wanted.mismatch}, and {why}", f"lock it for Python {wanted.version}, {advice}"
     refusal = Advice(f"{why}: {advice}", relax=wanted.mode != RELAX and not is_private, gain=gain, python=python)
-    Path(REFUSAL).write_text(json.dumps(refusal), encoding="utf-8")
+    _end_with(REFUSAL, refusal)
+
+
+def _end_with(file: str, outcome: Advice | Ranking) -> NoReturn:
+    Path(file).write_bytes(msgspec.json.encode(outcome))
     os._exit(0)  # pip would catch an exception, and print its traceback
 
 

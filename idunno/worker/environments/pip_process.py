@@ -8,6 +8,7 @@ from __future__ import annotations
 import importlib
 import logging
 import os
+import platform
 import re
 import runpy
 import sys
@@ -23,10 +24,6 @@ from idunno.worker.environments import pip_hooks, pip_shortcuts
 from idunno.worker.environments.preferences import Wanted
 
 NICE: Final = 10
-ONLY_WHEELS: Final = (
-    f"only wheels for Python {sys.version_info.major}.{sys.version_info.minor} are installed: specify a version that has "
-    "one, or build one with `pip wheel -w wheels NAME` beside requirements.txt"
-)
 LOG_IN: Final = (
     "put its password into the worker's .netrc, or set pip's keyring-provider and a user name in the index's URL"
 )
@@ -43,6 +40,7 @@ def main() -> None:
     wanted, brought = msgspec.json.decode(Path(sys.argv.pop()).read_bytes(), type=Wanted), sys.argv.pop()
     for name in sorted(os.listdir(brought)) if brought else ():
         _check(os.path.join(brought, name))
+    _pretend(wanted.python)
     lacks_wheel: list[bool] = []
 
     def listen(record: logging.LogRecord) -> bool:
@@ -56,14 +54,22 @@ def main() -> None:
     for name in ("index.collector", "resolution.resolvelib.factory"):
         logging.getLogger(f"pip._internal.{name}").addFilter(listen)
     _refuse_truncated_responses()
-    pip_shortcuts.install()
+    pip_shortcuts.install(wanted.version)
     pip_hooks.install(wanted)
     try:
         runpy.run_module("pip", run_name="__main__", alter_sys=True)
     except SystemExit as end:
         if end.code and any(lacks_wheel):
-            sys.exit(f"ERROR: {ONLY_WHEELS}")
+            sys.exit(
+                f"ERROR: only wheels for Python {wanted.version} are installed: specify a version that has one, or "
+                "build one with `pip wheel -w wheels NAME` beside requirements.txt"
+            )
         raise
+
+
+def _pretend(release: str) -> None:
+    """pip's --python-version chooses the wheels, but markers would still ask this interpreter."""
+    vars(platform).update(python_version=lambda: release, python_version_tuple=lambda: tuple(release.split(".")))
 
 
 def _failed_page(record: logging.LogRecord) -> str:

@@ -19,13 +19,13 @@ COLLECT_AFTER_OBJECTS: Final = 200_000
 _TAGS: Final = re.compile(r"-([a-z\d_.]+)-([a-z\d_.]+)-([a-z\d_.]+)\.whl$")
 
 
-def install() -> None:
+def install(python: str) -> None:
     """Call this before anything else imports pip's modules, which bind the functions by name."""
     gc.set_threshold(COLLECT_AFTER_OBJECTS)
     _cache("pip._vendor.packaging.version", "parse")
     _cache("pip._internal.utils.packaging", "check_requires_python")
     _cache("pip._internal.metadata.importlib._dists", "Requirement")
-    _skip_useless_links()
+    _skip_useless_links(python)
 
 
 def is_useless(url: str, supported: Set[tuple[str, ...]]) -> bool:
@@ -42,10 +42,10 @@ def _cache(module: str, function: str) -> None:
     names[function] = cache(names[function])
 
 
-def _skip_useless_links() -> None:
+def _skip_useless_links(python: str) -> None:
     """Most files of a compiled package are for other platforms. pip would parse the link of each,
     and search a list of 900 tags for it. A worker only ever resolves for its own platform."""
-    tags = frozenset(import_module("pip._internal.utils.compatibility_tags").get_supported())
+    tags = frozenset(import_module("pip._internal.utils.compatibility_tags").get_supported(python.replace(".", "")))
     supported = {(tag.interpreter, tag.abi, tag.platform) for tag in tags}
 
     def skipping(parse: Callable[..., Any], key: str) -> Callable[..., Any]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import platform
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import combinations
@@ -16,8 +17,19 @@ PREFERENCES_MAX: Final = 4
 """scikit-learn and three boosters. Each doubles the number of attempts in the worst case."""
 REFUSAL: Final = "refusal.json"
 """In this file, pip's process says why what is wanted cannot be had, as an Advice."""
+RANKING: Final = "ranking.json"
+"""In this one, it says which Pythons to try instead, as a Ranking."""
 CUDA_FOUND: Final = "Found a build for CUDA"
 """pip's process prints this line before it downloads such a wheel."""
+
+
+@dataclass(frozen=True, slots=True)
+class Ranking:
+    """The Pythons that are worth an attempt, the best first."""
+
+    pythons: tuple[str, ...]
+    lacking: tuple[str, ...]
+    """The requirements that the best one meets, and the one that was tried does not."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,18 +41,25 @@ class Wanted:
     mode: str = ""
     """FIT, RELAX or "". With a mode, fitting.py applies the preferences."""
     options: InstallOptions = field(default_factory=InstallOptions)
+    python: str = platform.python_version()
+    """The release for which pip resolves."""
+    others: tuple[str, ...] = ()
+    """The Pythons that may be tried after that one."""
 
     @classmethod
     def of(cls, stored: StoredRequirements) -> Wanted:
         """What a worker must install for this file. Raises InvalidArgument."""
-        if stored.are_met_by_own_packages():
-            return cls()
         return cls(stored.lines, stored.preferences, stored.mode, stored.options)
 
     @property
+    def version(self) -> str:
+        """Of its Python, such as "3.12"."""
+        return self.python.rpartition(".")[0]
+
+    @property
     def mismatch(self) -> str:
-        """Why its lock is not made for this worker; "" if it is, or if there is none."""
-        return self.options.lock.mismatch() if self.options.lock else ""
+        """Why its lock is not made for this worker and Python; "" if it is, or if there is none."""
+        return self.options.lock.mismatch(self.python) if self.options.lock else ""
 
     @property
     def is_exact(self) -> bool:
@@ -63,5 +82,5 @@ class Wanted:
         )
 
     def _about(self, lines: Iterable[str]) -> list[Sequence[str]]:
-        names = {name_of(line) for line in lines if not line.startswith(CONSTRAINT) and applies(line)}
+        names = {name_of(line) for line in lines if not line.startswith(CONSTRAINT) and applies(line, self.python)}
         return [preference for preference in self.preferences if name_of(preference[0]) in names]

@@ -49,8 +49,8 @@ from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.worker.core.reports import finding_of
 from idunno.worker.environments.hashes import wrong_hash
 from idunno.worker.environments.keyring import with_passwords
-from idunno.worker.environments.preferences import REFUSAL, Wanted
-from idunno.worker.environments.wheel_lists import PLATFORM, Wheel
+from idunno.worker.environments.preferences import RANKING, REFUSAL, Ranking, Wanted
+from idunno.worker.environments.wheel_lists import Wheel, platform_for
 from idunno.worker.hosting.model_code import Unresolvable
 from idunno.worker.storage.stored_files import on_disk
 
@@ -64,6 +64,13 @@ _NO_SOLUTION: Final = re.compile(r"ResolutionTooDeep|resolution-too-deep|require
 """The other ways in which pip gives up, although the index has responded."""
 
 
+class Outranked(Exception):
+    """Some requirement has no wheel for the Python, so `Wanted.others` were compared with it."""
+
+    def __init__(self, ranking: Ranking) -> None:
+        self.ranking = ranking
+
+
 class Resolver:
     """`variables`: those of the node, with its settings for pip."""
 
@@ -72,15 +79,16 @@ class Resolver:
 
     async def resolve(self, wanted: Wanted, pins: Sequence[str], folder: Path, lines: LastLines) -> list[Wheel]:
         """Leave the wheels in the folder, each under its hash. `pins`: versions that were chosen
-        for another platform. Raises ModelFailed with pip's last lines."""
+        for another platform. Raises Outranked, and ModelFailed with pip's last lines."""
         lock = wanted.options.lock
         if lock and lock.is_strict and wanted.mismatch and wanted.mode != RELAX:
-            text = f"{wanted.mismatch}: lock it for the workers, or deploy with --relax"
+            text = f"{wanted.mismatch}: lock it for Python {wanted.version}, or deploy with --relax"
             raise _failure(Advice(text, relax=True, gain=Gain.PYTHON), pins)
-        unchecked = await on_disk(lambda: _write_lists(wanted.lines, pins, folder))
+        unchecked = await on_disk(lambda: _write_lists(wanted.lines, pins, folder, wanted.python))
         if wanted.mode == FIT and not unchecked and not _needs_hooks(wanted):
             # pip checks the hashes, so nothing is left to choose, and any index will do.
-            wanted = Wanted(wanted.lines, options=InstallOptions(public_indexes=wanted.options.public_indexes))
+            options = InstallOptions(public_indexes=wanted.options.public_indexes)
+            wanted = replace(wanted, preferences=(), mode="", options=options)
         try:
             wheels = await self._find(wanted, pins, folder, lines)
         except ModelFailed as failure:
@@ -90,7 +98,9 @@ class Resolver:
         if error := await on_disk(lambda: wrong_hash(wanted, {one.file: folder / one.sha256 for one in wheels})):
             raise _failure(error, pins)
         if wanted.mode == RELAX and (lost := _unsupplied(wanted, pins, wheels)):
-            raise ModelFailed(f"other workers have {some_of(lost)}, but there is no wheel for {PLATFORM}")
+            raise ModelFailed(
+                f"other workers have {some_of(lost)}, but there is no wheel for {platform_for(wanted.version)}"
+            )
         return wheels
 
     async def _find(self, wanted: Wanted, pins: Sequence[str], folder: Path, lines: LastLines) -> list[Wheel]:
@@ -102,8 +112,8 @@ class Resolver:
         if brought:
             try:
                 if _needs_hooks(wanted):  # RELAX would leave out all that only the index has
-                    return await download(None, replace(wanted, mode=FIT), own, LastLines())
-                return await _preferring(wanted, partial(download, None, Wanted()), LastLines())
+                    return await download(None, replace(wanted, mode=FIT, others=()), own, LastLines())
+                return await _preferring(wanted, partial(download, None, Wanted(python=wanted.python)), LastLines())
             except ModelFailed as error:
                 alone = str(error).partition(": ")[2]
         settings = await with_passwords(await on_disk(lambda: pip_settings(self._variables)), self._variables)
@@ -111,7 +121,7 @@ class Resolver:
         try:
             if wanted.mode:  # pip_hooks.py gives pip the other lines
                 return await download(settings, wanted, own, lines)
-            return await _preferring(wanted, partial(download, settings, replace(wanted, preferences=())), lines)
+            return await _preferring(wanted, partial(download, settings, wanted), lines)
         except NoRoom:
             raise
         except ModelFailed as error:
@@ -133,10 +143,11 @@ class Resolver:
         wanted: Sequence[str],
         lines: LastLines,
     ) -> list[Wheel]:
-        await on_disk(lambda: _write_lists(wanted, pins, folder))
+        await on_disk(lambda: _write_lists(wanted, pins, folder, hooked.python))
         await on_disk(lambda: (folder / "wanted.json").write_bytes(msgspec.json.encode(hooked)))
         flags = [NO_DEPS] if NO_DEPS in wanted else []
         arguments = ["download", *OPTIONS, *flags, "--dest=wheels", f"-r{folder}/wanted.txt", f"-c{folder}/pins.txt"]
+        arguments += [f"--python-version={hooked.python}"]
         arguments += [f"--find-links={brought}"] if brought else []
         arguments += ["--pre"] if hooked.options.pre else []
         arguments += ["--no-index"] if index is None else []
@@ -152,6 +163,8 @@ class Resolver:
             variables={**variables, "PIP_CONFIG_FILE": os.devnull, "PIP_NO_INPUT": "1"},
             lines=lines,
         ) as own:
+            if await on_disk(Path(own, RANKING).exists):
+                raise _outranked(await on_disk(Path(own, RANKING).read_bytes))
             if await on_disk(Path(own, REFUSAL).exists):
                 raise _refusal(await on_disk(Path(own, REFUSAL).read_bytes), hooked)
             return await on_disk(lambda: [_moved(path, folder) for path in sorted(Path(own, "wheels").glob("*.whl"))])
@@ -175,6 +188,14 @@ def _refusal(content: bytes, wanted: Wanted) -> ModelFailed:
     except msgspec.DecodeError as damage:
         return ModelFailed(f"pip's reason for its failure cannot be read ({damage}): deploy again")
     return with_findings(error, _cause(Advice(gain=Gain.PYTHON))) if wanted.mismatch else error
+
+
+def _outranked(content: bytes) -> Outranked | ModelFailed:
+    """The error for the file RANKING."""
+    try:
+        return Outranked(msgspec.json.decode(content, type=Ranking))
+    except msgspec.DecodeError as damage:
+        return ModelFailed(f"pip's choice of a Python cannot be read ({damage}): deploy again")
 
 
 def _cause(advice: Advice) -> Finding:
@@ -220,16 +241,18 @@ def _nothing_fits(lines: LastLines) -> bool:
 
 def _unsupplied(wanted: Wanted, pins: Sequence[str], wheels: Sequence[Wheel]) -> list[str]:
     """The pins of another platform that were left out here."""
-    absent = set(map(name_of, applying(wanted.lines, wanted.mode))) - {name_of(wheel.pin) for wheel in wheels}
+    absent = set(map(name_of, applying(wanted.lines, wanted.mode, wanted.python))) - {
+        name_of(wheel.pin) for wheel in wheels
+    }
     return [pin for pin in pins if name_of(pin) in absent]
 
 
-def _write_lists(wanted: Sequence[str], pins: Sequence[str], folder: Path) -> list[str]:
+def _write_lists(wanted: Sequence[str], pins: Sequence[str], folder: Path, python: str) -> list[str]:
     """Write pip's requirements and constraints. Returns the lines whose hashes it does not get."""
     constraints = [line.removeprefix(CONSTRAINT) for line in wanted if line.startswith(CONSTRAINT)]
     required = [_located(line, folder) for line in wanted if not line.startswith((CONSTRAINT, NO_DEPS))]
     unchecked = list(constraints)
-    if not all(split_hashes(line)[1] for line in required if applies(line)):
+    if not all(split_hashes(line)[1] for line in required if applies(line, python)):
         unchecked += required
         required = [split_hashes(line)[0] for line in required]
     (folder / "wanted.txt").write_text("\n".join(required), encoding="utf-8")

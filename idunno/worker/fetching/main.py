@@ -11,7 +11,7 @@ import os
 import shutil
 import ssl
 import sys
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -30,12 +30,13 @@ from idunno.models.fetched.start_messages import Event, HelperPlan, line_of
 from idunno.models.fetched.unpacking import make_links, unpack
 from idunno.models.findings import Finding, findings_of
 from idunno.sandbox.host import folders
+from idunno.sandbox.host.environment import Environment
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.sandboxes import Sandbox, Sandboxes
 from idunno.worker.core.reports import reported_in
-from idunno.worker.environments.environments import Progress
 from idunno.worker.environments.granted_network import READ
-from idunno.worker.fetching.packages import Packages
+from idunno.worker.environments.progress import Progress
+from idunno.worker.fetching.packages import project_environment
 from idunno.worker.storage.fetched_view import move_into
 
 LIMITS: Final = Limits(disk_bytes=2 * FETCHED_BYTES_MAX, disk_setting="")
@@ -61,25 +62,27 @@ class Helper:
             await self._sandboxes.remove_leftovers()
             if why := self._sandboxes.unconfined:
                 _tell(Event("notice", f"warning: the project starts without a sandbox on this machine, because {why}"))
-            self.sandbox = sandbox = await self._start(await self._install())
-            await in_thread(self._copy_project, sandbox)
-            _tell(Event("started", sandbox.own))
-            how = await self._follow(sandbox)
+            async with AsyncExitStack() as packages:
+                self.sandbox = sandbox = await self._start(await self._install(packages))
+                await in_thread(self._copy_project, sandbox)
+                _tell(Event("started", sandbox.own))
+                how = await self._follow(sandbox)
             _, causes = self._reported(sandbox)
         except (IdunnoError, OSError) as error:
             how, causes = str(error), list(findings_of(error))
         finally:
             _tell(Event("ended", how, tuple(causes)))
 
-    async def _install(self) -> str:
+    async def _install(self, held: AsyncExitStack) -> Environment:
         progress = Progress()
         reporting = asyncio.create_task(_report(progress))
         try:
-            return await Packages(self._sandboxes, self._plan.files, progress).environment()
+            provided = await held.enter_async_context(project_environment(self._sandboxes, self._plan.files, progress))
+            return provided.environment
         finally:
             await end(reporting)
 
-    async def _start(self, environment: str) -> Sandbox:
+    async def _start(self, environment: Environment) -> Sandbox:
         system, connection = ssl.get_default_verify_paths(), self._plan.connection
         sandbox = await self._sandboxes.start(
             "idunno.runner.fetching",

@@ -27,7 +27,7 @@ from idunno.worker.core.cores import Cores
 from idunno.worker.core.recent_cost import RecentCost
 from idunno.worker.hosting.host_tasks import HostTasks
 from idunno.worker.hosting.loads import ModelLoader
-from idunno.worker.hosting.model_code import ModelCode, Unresolvable
+from idunno.worker.hosting.model_code import LacksPython, ModelCode, Unresolvable
 from idunno.worker.hosting.process_queue import ProcessQueue
 from idunno.worker.hosting.recovery import Recovery
 from idunno.worker.hosting.replays import PrepareReplay, VersionRefused
@@ -73,6 +73,7 @@ class ModelHost:
         self.is_assigned = True  # False: it only finishes its tasks
         self.error_is_final = False  # the set-up would fail on every other worker too
         self.error_recurs = False  # it would fail again on this one
+        self.lacks_python = False  # it would fail here until the node has the interpreter
         self.signature: Signature | None = None  # None: the model's runtime has no signatures
         self.device: DeviceUse | None = None  # what its last load on a GPU found
         self.cost, self.files = RecentCost(), ModelFiles(cache)
@@ -277,7 +278,7 @@ class ModelHost:
         new = next_state(self.state, event, self.key)
         old, self.state = self.state, new
         if new == "failed":
-            self._loader.record_failure(self.key, self.error)
+            self._loader.record_failure(self.key, self.error, lacks_python=self.lacks_python)
         self._loader.notify()
         self._report_sleep()
         if not (old in SERVING_STATES and new in SERVING_STATES):
@@ -362,6 +363,7 @@ class ModelHost:
     def _fail(self, error: IdunnoError) -> None:
         self.error = without_lines(str(error))  # every user can read it
         self.error_is_final = isinstance(error, Unresolvable | VersionRefused)
+        self.lacks_python = isinstance(error, LacksPython)
         is_closed = not (self.restarts.settings.has_effects or self.assignment.is_upstream or self.assignment.needs.gpu)
         if isinstance(error, CodeFailed) and is_closed:
             self.error_recurs, self.error_is_final = True, error.recurs == "everywhere"

@@ -77,6 +77,7 @@ class SetupFailure(NamedTuple):
     error: str
     since_ms: int  # by the loop's clock
     last_ms: int
+    lacks_python: bool = False
 
 
 def _end_switch(host: ModelHost, model: Model) -> None:
@@ -161,9 +162,9 @@ class ModelLoader:
         is_known = content.spare in self._proved_spares and self._quick.has(content.digest)
         return (is_known or self.memory.models[key].load_ms > 0) and key not in self.failures
 
-    def record_failure(self, key: Key, error: str) -> None:
+    def record_failure(self, key: Key, error: str, *, lacks_python: bool = False) -> None:
         since_ms = self.failures[key].since_ms if key in self.failures else self.now_ms()
-        self.failures[key] = SetupFailure(without_lines(error), since_ms, self.now_ms())
+        self.failures[key] = SetupFailure(without_lines(error), since_ms, self.now_ms(), lacks_python)
 
     def usage(self) -> dict[str, ModelUsage]:
         """The usage of each model that has a process, or has lost one."""

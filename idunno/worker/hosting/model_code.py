@@ -4,16 +4,29 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
+from typing import NamedTuple
 
 from idunno.base.errors import ModelFailed
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models.hosted.network import NetworkSupport
+from idunno.sandbox.host.environment import NODES_OWN, Environment
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.core.process_spec import Fetched, Network
 
 
 class Unresolvable(ModelFailed):
     """A model's requirements are at fault, not this worker."""
+
+
+class LacksPython(ModelFailed):
+    """This worker cannot get the model's interpreter. Another one may have it."""
+
+
+class Provided(NamedTuple):
+    """A version's environment on this worker."""
+
+    environment: Environment = NODES_OWN
+    why_python: str = ""  # as in Signature; "": its process is not the model's, or there is no real one
 
 
 class ModelCode:
@@ -28,12 +41,12 @@ class ModelCode:
 
     def environment(
         self, assignment: Assignment, files: Sequence[ModelFile], is_first: asyncio.Event
-    ) -> AbstractAsyncContextManager[str]:
-        """The folder with the model's packages, kept until the context exits; "": the model uses
-        the node's. `is_first` is set when this worker need not wait for another to resolve them.
+    ) -> AbstractAsyncContextManager[Provided]:
+        """The model's Python and packages, kept until the context exits. `is_first` is set when
+        this worker need not wait for another to resolve them.
 
         Raises IdunnoError if the model must not or cannot run here."""
-        return nullcontext("")
+        return nullcontext(Provided())
 
     def image(self, assignment: Assignment, files: Sequence[ModelFile]) -> AbstractAsyncContextManager[str]:
         """As `environment`, for the id of its container's image; "": it has no container."""

@@ -97,7 +97,7 @@ class ProcessQueue:
         agreed = (stored.is_decided, stored.is_batched) == (found.is_decided, found.is_batched)
         agreed = agreed and host.signature.outputs == signature.outputs
         if (process := self._processes.find(runner)) is not None:
-            process.signature = file.with_digest(signature)
+            process.signature = file.completed(signature)
             await self._settle(process)
         return agreed
 

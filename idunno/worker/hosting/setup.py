@@ -96,7 +96,7 @@ class VersionSetup:
         if ports := host.restarts.settings.ports:  # a node that refuses them says so before any load
             self._installation.enter_context(self._code.granted_network(assignment, ports))
         hold = self._installation.enter_async_context
-        environment = await hold(self._code.environment(assignment, files, self._load_allowed))
+        environment, why_python = await hold(self._code.environment(assignment, files, self._load_allowed))
         image = await hold(self._code.image(assignment, files))
         fetched = await hold(self._code.fetched(assignment, files))
         self.shares_cores = of_kind.one_process or on_gpu
@@ -110,12 +110,14 @@ class VersionSetup:
         known = Content(content, host.files.size, host.starter.spare, on_gpu, bool(needs.gpus))
         await self._loader.register(host.key, host, known)
         self.signature_file = StoredSignature(self._store, *host.key, files)
+        if why_python:
+            self.signature_file.python = environment.interpreter.version, why_python
 
     async def wait_for_turn(self) -> bool:
         """Returns whether this worker must load the version, or another one's load is enough."""
         host = self._host
         async with self._loader.signature_reads:
-            host.signature = await self.signature_file.read()
+            host.signature = await self.signature_file.read_and_complete()
         if self._must_load() and not self._load_allowed.is_set():  # another worker goes first
             await self._fetching(host.files.prefetch())
             await self._load_allowed.wait()

@@ -157,7 +157,7 @@ class ProcessStarter:
             self._threads.make_main(process)
         self.load_ms, self.device, self._threads.variable = loaded.took_ms, loaded.device, loaded.threads_variable
         if loaded.signature is not None:
-            process.signature = self._host.setup.signature_file.with_digest(loaded.signature)
+            process.signature = self._host.setup.signature_file.completed(loaded.signature)
             self._threads.processes_allowed = loaded.signature.processes
 
     async def _load_with_retry(self, process: Process, spec: ProcessSpec, *, is_private: bool) -> Loaded:
@@ -186,6 +186,7 @@ class ProcessStarter:
         self._processes.attach(process, await self._spawn(spec))
         host, settings = self._host, spec.settings
         request = Load(host.folder, self._assignment.runtime, process.threads, host.signature, check_batching)
+        request = replace(request, is_checked=self._assignment.awaits_example)
         is_writable = is_writable or bool(settings.volumes and not spec.image)  # for the links
         role = ProcessRole(*self._key, is_private, is_writable, settings)
         if spec.fetched is not None:

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from idunno.base.errors import IdunnoError, ModelFailed
 from idunno.base.tasks import end, is_set_within
 from idunno.ipc.start_slots import WaitForIdle, no_wait
+from idunno.sandbox.host.environment import Environment
 from idunno.worker.core.idle_models import PLAIN, Spare
 from idunno.worker.core.process_spec import ProcessSpec
 from idunno.worker.hosting.runner import Runner, RunnerFactory
@@ -116,7 +117,7 @@ class WarmRunners:
             return None
         return runner
 
-    async def _start(self, environment: str) -> Runner:
+    async def _start(self, environment: Environment) -> Runner:
         try:
             return await (self._spawn(ProcessSpec(environment)) if environment else self._spawn())
         except ModelFailed as error:

@@ -2,24 +2,27 @@
 #
 # Rule 1: a signature is written once, by the first worker that loads the version. A worker that
 # loses that race uses the winner's. It is rewritten only when real rows have decided whether they
-# can be batched.
+# can be batched, and when it does not name the Python on which the version runs.
 # Rule 2: a signature identifies the files that it was made for. One left by another model with the
 # same name and version is ignored.
 from __future__ import annotations
 
 import asyncio
 import hashlib
+import logging
 from collections.abc import Sequence
 from typing import Final
 
 import msgspec
 
-from idunno.base.errors import Conflict, DeadlineExceeded, DecodeError, NoQuorum, NotFound
+from idunno.base.errors import Conflict, DeadlineExceeded, DecodeError, IdunnoError, NoQuorum, NotFound
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models import signature as signatures
 from idunno.models.signature import Signature
 from idunno.sdfs.client.file_client import FileClient
 from idunno.worker.storage import stored_files
+
+log = logging.getLogger("idunno.worker")
 
 RETRY_S: Final = 1.0
 WRITES_MAX: Final = 5
@@ -34,6 +37,19 @@ class StoredSignature:
         self._store, self._name = store, signatures.signature_name(model, version)
         self._files = digest(files)
         self._version = 0  # of the file in SDFS; 0: there is none
+        self.python: tuple[str, str] | None = None  # that of the version here, with its reason
+
+    async def read_and_complete(self) -> Signature | None:
+        """As `read`. One from an earlier release gets the version's Python."""
+        found = await self.read()
+        if found is None or (completed := self.completed(found)) == found:
+            return found
+        try:
+            content = signatures.encode(completed)
+            self._version = await stored_files.write(self._store, self._name, content, if_version=self._version)
+        except IdunnoError as error:  # it serves all the same, and usually another worker was faster
+            log.info("Python not added to a signature", extra={"file": self._name, "error": str(error)})
+        return completed
 
     async def read(self, timeout_s: float = stored_files.STORE_S) -> Signature | None:
         """What is stored now. Raises IdunnoError."""
@@ -59,14 +75,16 @@ class StoredSignature:
             return None
         return found if found.files == self._files else None
 
-    def with_digest(self, signature: Signature) -> Signature:
-        """The signature with the digest of this model's files."""
+    def completed(self, signature: Signature) -> Signature:
+        """The signature with the digest of this model's files, and its Python."""
+        if self.python is not None and self.python[0] != signature.python:
+            signature = msgspec.structs.replace(signature, python=self.python[0], why_python=self.python[1])
         return msgspec.structs.replace(signature, files=self._files)
 
     async def write(self, signature: Signature) -> Signature:
         """Store the signature, unless another worker was faster. Returns the one in effect. Raises
         IdunnoError."""
-        signature = self.with_digest(signature)
+        signature = self.completed(signature)
         content = signatures.encode(signature)
         for left in reversed(range(WRITES_MAX)):
             try:

@@ -53,7 +53,7 @@ def _arguments_of_fork(command: tuple[str, ...]) -> list[str] | None:
     """None: the command needs a new interpreter."""
     if command[: len(RUN_MODULE)] == RUN_MODULE and command[len(RUN_MODULE)] in MODULES:
         return list(command[len(RUN_MODULE) :])
-    runner = (*launcher.PYTHON, launcher.__file__, "idunno.runner.main")
+    runner = (sys.executable, *launcher.FLAGS, launcher.__file__, "idunno.runner.main")
     if command[: len(runner)] != runner:
         return None
     plan = launcher.Plan(*json.loads(command[len(runner)]))

@@ -24,7 +24,7 @@ from idunno.models.hosted.replication import WorkerCounts, is_one_process
 
 STATE_MACHINE_VERSION_MIN: Final = 4
 """The oldest state machine version that this release reads."""
-STATE_MACHINE_VERSION: Final = 11
+STATE_MACHINE_VERSION: Final = 12
 """The newest state machine version that this release knows. Which log entries are allowed depends
 on the cluster's own version (roster.machine_version). `idunno upgrade` raises that when all nodes
 know the next one."""

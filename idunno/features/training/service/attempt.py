@@ -23,13 +23,15 @@ from idunno.ipc.control import MODEL_NICE
 from idunno.ipc.spawn import ending
 from idunno.models import kinds, requirements
 from idunno.node.system.context import NodeContext
+from idunno.sandbox.host.environment import Environment
 from idunno.sandbox.host.one_shot import finished
 from idunno.sandbox.host.sandboxes import Sandbox, Sandboxes
 from idunno.scheduler.api.calls import FileVersion
 from idunno.scheduler.state.unconfined import runs_code
 from idunno.sdfs.core.environment_names import is_wheel
 from idunno.sdfs.core.training_names import made_folder
-from idunno.worker.environments.environments import Environments, Progress
+from idunno.worker.environments.environments import Environments
+from idunno.worker.environments.progress import Progress
 from idunno.worker.storage import stored_files
 from idunno.worker.storage.stored_files import on_disk
 
@@ -70,14 +72,14 @@ class Attempts:
             return await self._store(sandbox.own, training, [])
 
     @asynccontextmanager
-    async def _ran(self, training: Training, output: OutputBuffer) -> AsyncIterator[tuple[Sandbox, str]]:
-        """The sandbox of a process that has succeeded, and the folder of its packages."""
+    async def _ran(self, training: Training, output: OutputBuffer) -> AsyncIterator[tuple[Sandbox, Environment]]:
+        """The sandbox of a process that has succeeded, and its environment."""
         files = [self._stored(file) for file in training.files]
         async with AsyncExitStack() as stack:
             progress = Progress()
             reporting = asyncio.create_task(_report_progress(progress, output))
             try:
-                environment = await stack.enter_async_context(self._environments.held(files, progress))
+                environment, _ = await stack.enter_async_context(self._environments.held(files, progress))
             finally:
                 reporting.cancel()
             sandbox = await self._start(training, environment)
@@ -96,7 +98,7 @@ class Attempts:
         stored = self._node.machine.namespace.version(file.name, file.version)
         return ModelFile(file.path, file.name, file.version, stored.size, stored.blocks)
 
-    async def _start(self, training: Training, environment: str) -> Sandbox:
+    async def _start(self, training: Training, environment: Environment) -> Sandbox:
         module = f"idunno.features.training.runner.{'conversion' if training.is_conversion else 'script'}"
         try:
             return await self._sandboxes.start(

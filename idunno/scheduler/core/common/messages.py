@@ -155,6 +155,7 @@ class Poll(msgspec.Struct, frozen=True):
     has_relay: bool = False  # containers get their ports, whatever `network_for` says
     replicas: list[ReplicaReport] = []
     sleepers: list[Sleeper] = []
+    lacks_python: list[Key] = []  # the versions whose interpreter it cannot get
 
 
 class Share(msgspec.Struct, frozen=True):
@@ -227,6 +228,7 @@ class WorkerReport(msgspec.Struct, frozen=True):
     is_final: bool = False  # the error would occur on every other worker too
     replay: bytes = b""  # as in ModelRecord
     recurs: bool = False  # the error would occur again on this worker
+    lacks_python: bool = False  # the error is that it cannot get the version's interpreter
 
 
 class Demand(msgspec.Struct, frozen=True):

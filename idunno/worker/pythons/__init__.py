@@ -1,0 +1,1 @@
+"""The Pythons of models (decision 120)."""
