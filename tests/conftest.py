@@ -32,6 +32,7 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 # The libraries' threads would spin while they wait for a core that another test process has. That
 # doubles the CPU time of the tests of models.
 os.environ.update(OMP_WAIT_POLICY="passive", OPENBLAS_NUM_THREADS="1")
+os.environ["UV_PYTHON_DOWNLOADS"] = "never"  # a test that wants one sets up a mirror
 skip_at_missing_libraries()
 
 # They build images, disks, networks and environments, so they run only when named.

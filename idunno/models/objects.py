@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from pathlib import Path
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal, TypeAlias, TypeVar
 
 import msgspec
 
@@ -15,6 +15,7 @@ PYTHON: Final = f"{sys.version_info.major}.{sys.version_info.minor}"
 DATE: Final = "date"
 """Stands for pandas' type of a column of `datetime.date` objects."""
 
+T = TypeVar("T")
 Container: TypeAlias = Literal["pandas", "polars", "numpy", "scipy", "list"]
 
 
@@ -37,17 +38,29 @@ class SavedObject(msgspec.Struct, frozen=True):
     code: tuple[str, ...] = ()  # the functions that the pickle holds as bytecode of that Python
 
 
+class _Code(msgspec.Struct):
+    """All that a node reads of a SavedObject, which may be large."""
+
+    python: str = ""
+    code: msgspec.Raw = msgspec.Raw(b"[]")
+
+
 def of_folder(folder: Path) -> SavedObject | None:
     """None for a model that was deployed from files. Raises InvalidArgument."""
     try:
-        return decode((folder / NAME).read_bytes())
+        return _decoded((folder / NAME).read_bytes(), SavedObject)
     except FileNotFoundError:
         return None
 
 
-def decode(content: bytes) -> SavedObject:
-    """Raises InvalidArgument."""
+def python_of_code(content: bytes) -> str:
+    """That of its functions; "" if it has none. Raises InvalidArgument."""
+    saved = _decoded(content, _Code)
+    return "" if bytes(saved.code) == b"[]" else saved.python
+
+
+def _decoded(content: bytes, form: type[T]) -> T:
     try:
-        return msgspec.json.decode(content, type=SavedObject)
+        return msgspec.json.decode(content, type=form)
     except msgspec.DecodeError as error:
         raise InvalidArgument(f"{NAME} is damaged ({error}): deploy the object again") from None

@@ -91,7 +91,7 @@ def load_model(
     files = files_below(path)
     releases = ReleaseWatch(files, models_in_use(model_kind, files, os.path.relpath(entry, path)))
     start = RunFiles.in_folder(path).launch.start or Start()
-    other_pythons = relaxed.lock_warnings(path)
+    of_lock = relaxed.lock_warnings(path)
     if needs_saved_releases:  # before such a file can crash the process
         refuse_pickles(releases.so_far())
     try:
@@ -100,19 +100,19 @@ def load_model(
         different, hints = releases.finish(), list(relaxed.hints(path, error))
         report_exception(error)
         report_cause(Advice(relax=any(one.relax for one in hints)))
-        if different or other_pythons:
+        if different or of_lock:
             report_cause(Advice(gain=Gain.PYTHON))
         causes = [f"{one}: {one.remedy}" for one in different if str(one) not in str(error)]
-        causes += [*(one.text for one in hints), *other_pythons]
+        causes += [*(one.text for one in hints), *of_lock]
         if not causes:
             raise
         raise ModelFailed("; ".join([str(error), *causes])) from error.__cause__
     different = releases.finish(may_load_later=runtime == WEB)
     if needs_saved_releases:
-        refuse_pickles(different)
+        refuse_pickles(different, may_be_unused=not any(releases.so_far()))
     findings = (*signature.findings, *as_json(start.findings))
     warnings = (*signature.warnings, *relaxed.changes(path))
-    signature = replace(signature, differences=(*other_pythons, *start.differences), findings=findings)
+    signature = replace(signature, differences=(*of_lock, *start.differences), findings=findings)
     return BatchedModel(model, replace(signature, mismatches=tuple(map(str, different)), warnings=warnings))
 
 

@@ -60,6 +60,13 @@ class Proofs:
         wanted = ((key, failure, record) for key, failure in failures.items() if (record := self._wanted(key)))
         return {key: failure for key, failure, record in wanted if not (failure.lacks_python and self._is_safe(record))}
 
+    def _awaits_upgrade(self, record: ModelRecord) -> bool:
+        """Whether its volume's holder has yet to get its Python and lent packages. No node can take
+        over from that one, so the others try them before its turn."""
+        holder = self._machine.holder_of(record.model)
+        node = None if holder is None else self._machine.roster.find(holder)
+        return node is not None and node.software != VERSION and not record.needs.container
+
     def _is_safe(self, record: ModelRecord) -> bool:
         """Whether another node serves it that will not lose its Python by an upgrade."""
         roster = self._machine.roster
@@ -223,7 +230,7 @@ class Proofs:
         gets_ports = code.network_support.takes(is_container=bool(record.needs.container), is_admin=is_admins)
         is_excluded = (
             (record.before == NEVER_SERVED and record.state != "deployed")
-            or self._machine.holder_of(record.model) not in (None, self._me)
+            or (self._machine.holder_of(record.model) not in (None, self._me) and not self._awaits_upgrade(record))
             or not may_be_worker(self._machine, *key, self._me)
             or record.is_upstream  # only some nodes may have its key
             or (code.unconfined and runs_code(record.runtime) and not is_admins)

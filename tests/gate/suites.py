@@ -96,10 +96,15 @@ _MAKE_NODES = ("commands/test_local_nodes", "commands/test_recovery", "commands/
 _OF_THE_CLIENT = "tests/unit/cli tests/unit/client " + " ".join(
     f"--ignore=tests/unit/cli/{name}.py" for name in _MAKE_NODES
 )
+_CONFINEMENT = " ".join(f"tests/integration/sandbox/test_{name}.py" for name in ("confine", "network"))
 PYTHONS = Suite(
     (
         Step("the client on 3.15", f"{_ON_NEWEST} --tier fast {_OF_THE_CLIENT}", in_background=True),
         Step("fsspec on 3.15", f"{_ON_NEWEST} tests/unit/fs tests/integration/fs", in_background=True),
+        *(
+            Step(f"the sandbox on {one}", f"env IDUNNO_TEST_PYTHON={one} {PYTEST} {_CONFINEMENT}")
+            for one in ("3.11", "3.15")
+        ),
         Step("other Pythons", f"{PYTEST} tests/pythons"),
     ),
     "scripts/tools/pythons",
@@ -158,7 +163,7 @@ OPTIONS = {
         allows_skips=False,
     ),
     "--containers": Option("installs Podman, and runs apps in containers", (CONTAINERS,)),
-    "--pythons": Option("the client on Python 3.15, and the code of a model's process on 3.11", (PYTHONS,)),
+    "--pythons": Option("the client on Python 3.15, and the sandbox and models on 3.11 and 3.15", (PYTHONS,)),
     "--releases": Option("models that older releases of their libraries have saved", (RELEASES,)),
     "--sklearn": Option("scikit-learn's own tests, with every estimator compiled", (SKLEARN,)),
     "--models": Option("answers against PyTorch, Hugging Face, TensorFlow and others: up to 10 GB", (MODELS,)),

@@ -11,7 +11,6 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from packaging.version import Version
 
 import idunno
 from tests.cluster.harness import TOP, Cluster
@@ -108,19 +107,12 @@ def numbers_of(output):
     return output["probabilities"] if isinstance(output, dict) else output
 
 
-def lacks_wheels(releases):
-    """Whether their scikit-learn has no wheel for the nodes' Python."""
-    return Version(releases["scikit-learn"]) < Version("1.7.2")
-
-
-def test_a_file_alone_predicts_as_its_release_or_is_refused(deploy, releases, name, tmp_path):
+def test_a_file_alone_predicts_as_its_release(deploy, name, tmp_path):
     is_equal, said = deploy(tmp_path / name)
-    assert "no wheel" in said if lacks_wheels(releases) and name.endswith(".pkl") else is_equal, said
+    assert is_equal, said
 
 
-def test_unpinned_requirements_get_the_saved_release(deploy, releases, name, tmp_path, request):
-    if lacks_wheels(releases) and (name, releases["lightgbm"]) != ("lightgbm.txt", "4.3.0"):
-        request.applymarker(pytest.mark.xfail(strict=True, reason="the model needs an older Python than the node's"))
+def test_unpinned_requirements_get_the_saved_release(deploy, releases, name, tmp_path):
     package = next(package for package in releases if package.startswith(MODELS[name][0]))
     (tmp_path / "requirements.txt").write_text(f"{package}\nscikit-learn>=1\npandas\n")
     is_equal, said = deploy(tmp_path)
@@ -136,6 +128,8 @@ def test_code_on_the_nodes_packages_is_told_of_the_saved_release(deploy, release
     is_equal, said = deploy(tmp_path)
     release = releases.get(library) or releases[f"{library}-cpu"]
     if library == "lightgbm":  # its files record only the major release
-        assert "lightgbm 3" in said if release.startswith("3.") else is_equal
+        assert "lightgbm 3" in said or not release.startswith("3.")
+        assert is_equal or name.endswith(".pkl") or release.startswith("3.")
     else:
         assert f"{library} {release.rpartition('.')[0]}." in said
+    assert said.startswith("error") or not name.endswith(".pkl")

@@ -85,6 +85,8 @@ class ModelEntry(msgspec.Struct, frozen=True):
     groups: list[str] = []
     extras: list[str] = []
     relax: bool = False
+    expect: str = ""
+    """A table that each new version must reproduce, relative to the file."""
     env: dict[str, str] = {}
     env_file: str = ""
     secrets: list[str] = []
@@ -149,8 +151,8 @@ class ModelEntry(msgspec.Struct, frozen=True):
 
     def __post_init__(self) -> None:
         """msgspec reports a ValueError as it does a wrong type."""
-        if not self.path and (self.task or self.quantize or self.options or self.canary or self.strict):
-            raise ValueError("with a task, quantize, options, canary or strict, it also needs its path")
+        if not self.path and (self.task or self.quantize or self.options or self.canary or self.strict or self.expect):
+            raise ValueError("with a task, quantize, options, canary, strict or expect, it also needs its path")
         if not self.path and (self.access or self.project(Path()) != ProjectOptions()):
             raise ValueError("its app, packages, variables, secrets and network belong to a version: give its path too")
         self.needs.checked()

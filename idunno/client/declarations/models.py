@@ -28,6 +28,7 @@ from idunno.client.fetching.planning import check_can_fetch, export_at
 from idunno.client.fetching.stored import is_fetched_as_declared
 from idunno.client.hub.downloads import STALL_S, pin
 from idunno.client.hub.sources import source_of
+from idunno.client.serving.predictions import encoded
 from idunno.client.serving.stored import is_stored, origin_of_version, stored_bytes, stored_run_files, with_given
 from idunno.client.sources import mlflow
 from idunno.client.sources import models as sources
@@ -39,6 +40,7 @@ from idunno.client.sources.provenance import (
     with_differences,
 )
 from idunno.features.config.client import config_of
+from idunno.features.expect.client import read_expectation
 from idunno.features.machines import client as machines
 from idunno.features.secrets.client.deploying import Provisions, provisions_of, with_secrets
 from idunno.models.examples import example_or_path
@@ -158,6 +160,7 @@ def _request(name: str, entry: ModelEntry, folder: Path, *, keep_owner: bool) ->
         batch_size=entry.batch_size,
         weight=round(entry.weight, 3),
         keep_owner=keep_owner,
+        expect=folder / Path(entry.expect).expanduser() if entry.expect else None,
     )
 
 
@@ -261,6 +264,9 @@ async def _wanted(
     async with AsyncExitStack() as copies:
         with surveying():
             found = await find_files(cluster, resolved, request, Listener(), copies)
+        if request.expect is not None:  # as its deploy does
+            table = (await read_expectation(cluster, request.expect, encoded, log.warning)).table
+            found = await asyncio.to_thread(table.withheld_from, found)
         wordings = await _old_wordings(cluster, found, stored) if entry.canary or entry.strict else ()
         fingerprint, *old = await asyncio.to_thread(fingerprints_of_version, found, wordings)
         found = await compat.with_installable_lock(cluster, found)

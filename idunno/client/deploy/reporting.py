@@ -24,6 +24,7 @@ from idunno.models.hosted.config import keeps_files
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel, kind, upstream
 from idunno.models.kinds.launch import START_SINCE, Start
+from idunno.models.requirements.python_choice import ANY_PYTHON, CHOICE_SINCE
 from idunno.models.signature import Signature, takes_raw
 from idunno.planner.runs.spec import RunSpec
 from idunno.scheduler.api.calls import VERSIONS, ByModel, ModelInfo
@@ -157,6 +158,11 @@ async def last_warnings(client: Base, found: FoundModel, signature: Signature | 
         return found.warnings
     start = (await asyncio.to_thread(lambda: found.run_files.launch)).start or Start()
     warnings = [*(line for line in signature.differences if line not in start.differences), *found.warnings]
+    has_choice = await asyncio.to_thread(
+        lambda: kind(found.runtime).runs_code and found.run_files.requirements.python != ANY_PYTHON
+    )
+    if has_choice and await _is_before(client, CHOICE_SINCE):
+        warnings.append("until all nodes are upgraded, those of 0.8.0 run it on their own Python")
     if found.runtime == WEB and await _is_before(client, START_SINCE):
         return [*warnings, "until all nodes are upgraded, those of 0.5.0 ignore its command: see `idunno docs upgrade`"]
     return warnings

@@ -65,7 +65,7 @@ class Mismatch:
     def remedy(self) -> str:
         release = self.release
         pins = [release.package + release.specifier, *(line.partition(" ;")[0] for line in release.beside)]
-        pin = f"pin {' '.join(pins).replace(CONSTRAINT, '')} in its requirements.txt or lock if that can be installed, or "
+        pin = f"pin {' and '.join(pins).replace(CONSTRAINT, '')} in its requirements.txt or lock, or "
         return f"{pin if release.builds else ''}train it with {self.installed}"
 
 

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
+
+from idunno.base.version import NODE_PYTHON
 
 SUPPORTED: Final = ("3.11", "3.12", "3.13", "3.14", "3.15")
 """Those on which a model's process runs."""
@@ -51,6 +53,11 @@ def unmet(declared: Mapping[str, str]) -> list[str]:
     shown = [wanted for wanted in others.values() if wanted in exact or not any(allows(wanted, one) for one in exact)]
     versions = " and ".join(dict.fromkeys(shown))
     return [f"{', '.join(others)}: the project declares Python {versions}, but the sandbox has Python {RANGE}"]
+
+
+def in_order(pythons: Iterable[str]) -> tuple[str, ...]:
+    """The nodes' own first, and then from the newest on."""
+    return tuple(sorted(pythons, key=lambda one: (one == NODE_PYTHON, _numbers(one)), reverse=True))
 
 
 def is_supported(wanted: str) -> bool:

@@ -10,8 +10,13 @@ BROKEN: Final = """cloudpickle<1.3 flask<1.0.3 flask-cors<3.0.8 flask-restful<0.
 pydantic<1.9.1 pyparsing<2.2.1 python-dateutil<2.7 pytz<2018.4 requests<2.19 starlette>0.13.2,<0.14.2 urllib3<1.23
 werkzeug<0.15.5 pydantic<1.10.17;python_version>='3.12' setuptools<66.1;python_version>='3.12'
 six<1.16;python_version>='3.12' urllib3<1.26.5;python_version>='3.12' bleach<3.2 py<1.11
+werkzeug<2.3.5;python_version>='3.14' pydantic<1.10.25;python_version>='3.14'
 """
 """Releases whose wheel claims to be for any Python 3, but which fail on those that idunno runs."""
+
+PARTLY_BROKEN: Final = "django<5.2;python_version>='3.14' flask<2.3.3;python_version>='3.14'"
+"""Such releases fail only in some apps. So they get an older Python, unless the app asks for that
+one."""
 
 NEEDS: Final = {
     "catboost<1.2.8": "numpy<2",

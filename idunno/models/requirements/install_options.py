@@ -31,16 +31,18 @@ class Lock(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def mismatch(self, python: str = "") -> str:
         """Why the lock is not made for this platform or Python; "" if it is. `python`: as in
-        `applies`. All its patch releases have the same wheels, so a lock's hashes hold for them."""
+        `applies`."""
         python = python or platform.python_version()
-        here = f"but the model has Python {python.rpartition('.')[0]}"
-        if self.pythons and not any(allows(one, python) for one in self.pythons):
+        here = f"but the model has Python {python.removesuffix('.99')}"
+        # All patch releases have the same wheels, so a lock's hashes hold for them.
+        admits = _admits_release if self.is_strict else allows
+        if self.pythons and not any(admits(one, python) for one in self.pythons):
             return f"{self.name} is for Python {' or '.join(self.pythons)}, {here}"
         if self.environments and not any(applies(f";{marker}", python) for marker in self.environments):
             machine = f"{platform.system()} {platform.machine()}"
             return f"{self.name} is for {some_of(self.environments, 3)}, {here} on {machine}"
         for line, wanted in self.package_pythons.items():
-            if applies(line, python) and not allows(wanted, python):
+            if applies(line, python) and not _admits_release(wanted, python):
                 return f"{line.partition(' ;')[0]} in {self.name} is for Python {wanted}, {here}"
         return ""
 
@@ -75,3 +77,12 @@ def read_options(content: bytes) -> InstallOptions:
         return msgspec.json.decode(next(directives(content, _PREFIX), "{}"), type=InstallOptions)
     except (msgspec.MsgspecError, RecursionError) as error:
         raise InvalidArgument(f"the line `{_PREFIX}...` of {NAME} is damaged ({error}): delete it") from None
+
+
+def _admits_release(specifier: str, python: str) -> bool:
+    from packaging.specifiers import InvalidSpecifier, SpecifierSet
+
+    try:
+        return SpecifierSet(specifier).contains(python.rstrip("+"), prereleases=True)
+    except InvalidSpecifier:  # the caller's message quotes it
+        return False

@@ -69,7 +69,7 @@ def excluded_by_python(folder: Path) -> str:
         return ""
     python = platform.python_version()
     return (
-        f"the markers in {NAME} exclude {listed(names)} on this worker, which has Python {python}: "
+        f"the markers in {NAME} exclude {listed(names)} on Python {python}: "
         "name the missing package there for that version"
     )
 

@@ -146,7 +146,7 @@ def _of_container(options: ProjectOptions, old: Entry) -> ProjectOptions:
     return replace(
         _with_packages(options, given, options.folder),
         web=options.web or ("" if options.command else given.web),
-        python=options.python or recorded.python,
+        python=options.python or recorded.python or given.python,
         apt=options.apt or recorded.apt,
     )
 

@@ -326,7 +326,11 @@ def _with_environment(
 ) -> tuple[FoundModel, Launch]:
     """The model with its Python and its packages. An engine's are idunno's to choose."""
     entry = _entry(found)["entry"]
-    declared = {} if options.python or kind(found.runtime).select else _declared_pythons(launch, folder, entry)
+    declared = {}
+    if kind(found.runtime).select is not None and options.python:
+        raise InvalidArgument(f"idunno chooses the Python of a model of kind {found.runtime}: omit --python")
+    if folder is not None and not (options.python or kind(found.runtime).select):  # an export has no folder
+        declared = _declared_pythons(launch, folder, entry)
     python = own_python.choice_for(options.python, found.files, declared)
     packages = packages_of(
         root,
@@ -340,7 +344,7 @@ def _with_environment(
     found, launch = _with_packages(found, launch, packages)
     found = replace(found, files=own_python.with_choice(found.files, python))
     added = [*own_python.unsupported(declared), *(_uninstalled(folder, found, packages) if folder else ())]
-    return _with_differences(found, launch, [one for one in added if str(one) not in found.warnings])
+    return _with_differences(found, launch, added)
 
 
 def _check_applies(root: Path, found: FoundModel, options: ProjectOptions) -> None:
@@ -435,10 +439,8 @@ def _with_differences(found: FoundModel, launch: Launch, added: Sequence[Finding
     return found, msgspec.structs.replace(launch, start=start)
 
 
-def _declared_pythons(launch: Launch, folder: Folder | None, entry: str) -> dict[str, str]:
-    if launch.start is not None:
-        return launch.start.pythons
-    return declared_pythons(folder, entry) if folder else {}
+def _declared_pythons(launch: Launch, folder: Folder, entry: str) -> dict[str, str]:
+    return declared_pythons(folder, entry) if launch.start is None else launch.start.pythons
 
 
 def _with_env_warning(root: Path, found: FoundModel, folder: Folder | None, options: ProjectOptions) -> FoundModel:

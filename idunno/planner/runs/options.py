@@ -191,7 +191,7 @@ class ProjectOptions:
         return arguments_last([*flags, *(("--warm", request) for request in self.warm)])
 
     def container_flags(self) -> list[tuple[str, str]]:
-        """The given options that need a container, as in Container."""
+        """The given options that a Container records. All but `--python` need one."""
         single = {"--command": self.command, "--port": self.port, "--python": self.python, "--target": self.target}
         flags = [(flag, str(value)) for flag, value in single.items() if value]
         flags += [(RELEASE, "")] if self.release else []

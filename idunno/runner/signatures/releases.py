@@ -11,6 +11,7 @@ from typing import Any
 from idunno.base.errors import ModelFailed
 from idunno.models.findings import Gain
 from idunno.models.hosted.link_advice import Advice
+from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.releases import Mismatch, mismatches
 from idunno.models.kinds.usage import is_model_file
 from idunno.runner.interface.causes import report_cause
@@ -45,12 +46,12 @@ class ReleaseWatch:
         return tuple(mismatches(self._others if may_load_later and not self._used else self._used))
 
 
-def refuse_pickles(found: Iterable[Mismatch]) -> None:
-    """Raises ModelFailed. Another release may load a pickle without an error, and predict
-    otherwise."""
+def refuse_pickles(found: Iterable[Mismatch], *, may_be_unused: bool = False) -> None:
+    """Raises ModelFailed, since another release may load a pickle and predict otherwise."""
     if pickles := [one for one in found if one.release.is_pickled]:
         report_cause(Advice(gain=Gain.PYTHON))
+        unused = f". Name a file that the app never loads in {IGNORE}" if may_be_unused else ""
         raise ModelFailed(
-            f"{'; '.join(map(str, pickles))}, and could predict otherwise: {pickles[0].remedy}, or check it against "
-            "your own outputs with `--relax --expect FILE`"
+            f"{'; '.join(map(str, pickles))}, and could predict otherwise: {pickles[0].remedy}. To keep "
+            f"{pickles[0].installed}, check it against your own outputs with `--relax --expect FILE`{unused}"
         )

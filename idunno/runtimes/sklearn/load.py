@@ -42,7 +42,7 @@ def _check_python(folder: Path) -> None:
     if saved is not None and saved.code and saved.python != objects.PYTHON:
         raise ModelFailed(
             f"the code of {some_of(saved.code)} was saved by Python {saved.python}, but here is Python {objects.PYTHON}: "
-            f"deploy it from Python {objects.PYTHON}, or as a folder with the saved model and a module with that code"
+            f"use it on Python {saved.python}, or deploy a folder with the saved model and a module with that code"
         )
 
 

@@ -249,8 +249,7 @@ class ModelHolders:
         if need := fitting.gpu_bytes(version.needs, version.files):
             fit = [node for node in fit if max(self.replicas.unreserved_bytes(node.node)) >= need]
         if without := self._without_python(version):
-            others = [node for node in fit if node.node not in without]
-            fit = others if any(node.presence == "present" for node in others) else fit
+            fit = [node for node in fit if node.node not in without] or fit
         if not self._has_ports(version):
             return fit
         is_container, is_admin = bool(version.needs.container), is_trusted(roster, deployer)

@@ -47,6 +47,7 @@ from idunno.worker.environments.upstream_access import network_for, settings_fil
 from idunno.worker.environments.wheel_lists import Lists, LocalLists, StoredLists
 from idunno.worker.hosting.model_code import ModelCode, Provided, Unresolvable
 from idunno.worker.pythons.choosing import NODES_PYTHON
+from idunno.worker.pythons.lent import is_onnx
 from idunno.worker.storage import stored_files
 from idunno.worker.storage.model_files import is_fetched, is_of_image
 from idunno.worker.storage.stored_files import STORE_S, on_disk
@@ -175,7 +176,7 @@ class Environments(ModelCode):
             FOR_GPU if assignment is not None and assignment.needs.gpu else await self._python_of(files, stored),
             {Path(one.path).name: partial(stored_files.fetch, self._files, one) for one in files if is_wheel(one.path)},
             partial(self._lists, folder),
-            may_run_onnx=is_engine or any(file.path.endswith(".py") for file in files),
+            may_run_onnx=is_engine or any(is_onnx(file.path) or is_fetched(file) for file in files),
             progress=progress,
         )
         async with self._provider.held(order, partial(self._await_turn, folder, is_first)) as provided:
@@ -186,8 +187,7 @@ class Environments(ModelCode):
         choice = await on_disk(lambda: stored.python)
         if choice != ANY_PYTHON or not (content := await self._small(files, objects.NAME)):
             return choice
-        saved = objects.decode(content)
-        return PythonChoice.of_object(saved.python) if saved.code else choice
+        return PythonChoice.of_object(await on_disk(lambda: objects.python_of_code(content)))
 
     def _lists(self, folder: str, name: str, pythons: Collection[str]) -> Lists:
         if self._cache is None:

@@ -49,6 +49,7 @@ class Fitting:
     def __init__(self, wanted: Wanted, wheels: Callable[[str], Mapping[Version, bool]]) -> None:
         self._mode, self._wheels = wanted.mode, cache(wheels)
         self._python, self._broken = wanted.python, applying(undeclared.BROKEN.split(), python=wanted.python)
+        self._partly_broken = applying(undeclared.PARTLY_BROKEN.split(), python=wanted.python)
         self.releases = cache(self._releases)
         self._written = defaultdict[str, SpecifierSet](SpecifierSet)
         self._required: dict[str, set[str]] = {}  # with their extras
@@ -128,8 +129,15 @@ class Fitting:
         met = {name_of(one[0]).removesuffix("-cpu") for one in self._saved if is_met(one)}
         return [one[0] for one in self._saved if name_of(one[0]).removesuffix("-cpu") not in met]
 
+    def next_release(self, line: str) -> tuple[int, ...]:
+        """The numbers of the first one after those that the line names; () if there is none."""
+        point = _point_of(_specifier(line))
+        return min((one.release for one in self._working(name_of(line)) if one.release >= point), default=())
+
     def _has(self, name: str, specifier: SpecifierSet) -> bool:
-        return bool(_within(specifier, self._working(name)))
+        avoided = [_specifier(line) for line in self._partly_broken if name_of(line) == name]
+        releases = _within(specifier, self._working(name))
+        return any(not any(_within(one, [release]) for one in avoided) for release in releases)
 
     def is_left_out(self, name: str) -> bool:
         return name in self._left_out or (self._may_move(name) and not self.releases(name))
@@ -235,11 +243,15 @@ class Fitting:
 
 def _nearest(aim: SpecifierSet, versions: Collection[Version]) -> list[Version]:
     """Those within `aim`, then those of its minor release, then later ones, then earlier ones."""
-    point = tuple(max((numbers_of(one.version) for one in aim), default=[]))
+    point = _point_of(aim)
     later = sorted(one for one in versions if one.release >= point)
     others = [*later, *sorted(set(versions) - set(later), reverse=True)]
     others.sort(key=lambda one: (one.is_prerelease, one.release[:2] != point[:2]))
     return list(dict.fromkeys([*aim.filter(sorted(versions, reverse=True)), *others]))
+
+
+def _point_of(aim: SpecifierSet) -> tuple[int, ...]:
+    return tuple(max((numbers_of(one.version) for one in aim), default=[]))
 
 
 def _within(specifier: SpecifierSet, versions: Iterable[Version]) -> list[Version]:

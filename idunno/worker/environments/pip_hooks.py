@@ -23,7 +23,7 @@ from packaging.version import InvalidVersion, Version
 from idunno.base.text import some_of
 from idunno.models.findings import Gain
 from idunno.models.hosted.link_advice import Advice
-from idunno.models.known.pythons import SUPPORTED
+from idunno.models.known.pythons import SUPPORTED, in_order
 from idunno.models.requirements import BUILD, CONSTRAINT, RELAX
 from idunno.models.requirements.indexes import is_cuda
 from idunno.models.requirements.lines import name_of
@@ -64,7 +64,7 @@ def install(wanted: Wanted) -> None:
             _end_with(RANKING, ranked(shortfalls, may_move=wanted.mode == RELAX))
         if lacking := fitting.lacking():
             is_private = not lacking.keys().isdisjoint(wanted.options.private)
-            others = (one for one in reversed(SUPPORTED) if one != wanted.version and not shortfall(one).lacking)
+            others = (one for one in in_order(SUPPORTED) if one != wanted.version and not shortfall(one).lacking)
             python = "" if is_private else next(others, "")
             why = _no_wheel(lacking, fitting, wanted)
             _refuse(why, wanted, "" if python else Gain.ANY_PACKAGES, is_private=is_private, python=python)

@@ -153,14 +153,16 @@ class Provider:
 
     async def _new_list(self, order: Order, wanted: Wanted, lists: Lists, folder: Path) -> WheelList:
         """Its wheels are left in `folder`."""
-        choice, pins = await on_disk(lambda: narrowed(order.python, wanted, order.wheels)), []
-        for first in lists.decided[:1]:
-            choice = PythonChoice((first.python,), first.why)
-            pins = [wheel.pin.partition("+")[0] for wheel in first.wheels]
+        choice = await on_disk(lambda: narrowed(order.python, wanted, order.wheels))
+        if lists.decided:
+            choice = PythonChoice((lists.decided[0].python,), lists.decided[0].why)
+        # A stored version that must change its Python, as for a GPU, keeps its releases.
+        earlier = lists.decided or ([] if order.python == order.requirements.python else lists.first)
+        pins = [wheel.pin.partition("+")[0] for one in earlier[:1] for wheel in one.wheels]
         if not wanted.lines:
             return WheelList(platform_for(choice.allowed[0]), [], choice.why)
         # On another platform, pip needs the index only for the stored wheels that do not fit.
-        reusable = [] if wanted.mode == requirements.RELAX else lists.decided  # relaxing needs the index
+        reusable = [] if wanted.mode == requirements.RELAX else earlier  # relaxing needs the index
         for wheel in dict.fromkeys(wheel for one in reusable for wheel in one.wheels):
             if can_install(wheel.file, choice.allowed[0]):
                 await lists.get(wheel, str(folder / BROUGHT / Path(wheel.file).name))

@@ -70,6 +70,11 @@ class Lists(ABC):
         allowed = [one for one in self._all if one.python in self._pythons]
         return [one for one in allowed if one.python == allowed[0].python]
 
+    @property
+    def first(self) -> list[WheelList]:
+        """The first one for any Python, if there is one."""
+        return self._all[:1]
+
     async def read(self) -> WheelList | None:
         """The one for this worker, if there is any yet."""
         self._all = await self._read()

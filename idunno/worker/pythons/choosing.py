@@ -9,6 +9,7 @@ from typing import Final
 from idunno.base.errors import ModelFailed
 from idunno.base.text import one_line, some_of
 from idunno.base.version import NODE_PYTHON
+from idunno.models.known.pythons import in_order
 from idunno.models.requirements import excludes_python
 from idunno.models.requirements.lines import name_of
 from idunno.models.requirements.python_choice import PythonChoice
@@ -22,24 +23,20 @@ NODES_PYTHON: Final = "it is the nodes' own"
 
 
 def narrowed(choice: PythonChoice, wanted: Wanted, wheels: Collection[str]) -> PythonChoice:
-    """With what the lock, the markers and the model's own `wheels` allow, the nodes' Python first
-    and then the newest. A limit that would leave none does not count."""
+    """With what the lock, the markers and the model's own `wheels` allow, in the order of
+    preference. A limit that would leave none does not count."""
     lock = wanted.options.lock
     limits: dict[str, Callable[[str], bool]] = {
         f"{lock.name if lock else ''} is for it": lambda one: not (lock and lock.mismatch(f"{one}.99")),
         "the markers of its requirements are for it": lambda one: not excludes_python(wanted.lines, f"{one}.99"),
         "its own wheels are for it": lambda one: all(_has_one_for(files, one) for files in _by_package(wheels)),
     }
-    allowed, why = _in_order(choice.allowed), choice.why
+    allowed, why = in_order(choice.allowed), choice.why
     for reason, holds in limits.items():
         if (left := tuple(filter(holds, allowed))) and left != allowed:
             allowed, why = left, why if left[0] == allowed[0] else reason
     is_default = allowed[0] == NODE_PYTHON and choice.allowed != (NODE_PYTHON,)
     return PythonChoice(allowed, NODES_PYTHON if is_default else why)
-
-
-def _in_order(pythons: Iterable[str]) -> tuple[str, ...]:
-    return tuple(sorted(pythons, key=lambda one: (one == NODE_PYTHON, one), reverse=True))
 
 
 def _by_package(wheels: Iterable[str]) -> Iterable[list[str]]:

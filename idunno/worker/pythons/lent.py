@@ -19,6 +19,10 @@ ONNXRUNTIME: Final = 'onnxruntime>=1.24.1; python_version < "3.15"'
 HEIC: Final = "pillow-heif>=0.18"
 
 
+def is_onnx(path: str) -> bool:
+    return path.lower().endswith((".onnx", ".ort"))
+
+
 def lent_lines(wheels: Sequence[Wheel], *, may_run_onnx: bool) -> list[str]:
     """The requirements for what a model with these wheels lacks."""
     lines = [*NEEDED, "typing-extensions"]

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from idunno.models.requirements.lines import name_of
 from idunno.worker.environments.fitting import Fitting
 from idunno.worker.environments.preferences import Ranking
 
@@ -16,12 +15,12 @@ class Shortfall:
 
     lacking: tuple[str, ...] = ()  # of the requirements
     missed: tuple[str, ...] = ()  # of the releases that saved the model
-    has_later: bool = False  # other releases of these have one
+    instead: tuple[tuple[int, ...], ...] = ()  # for each of these, the next release that has one
 
     @classmethod
     def of(cls, fitting: Fitting) -> Shortfall:
         lacking, missed = fitting.unmet(), fitting.missed()
-        return cls(tuple(lacking), tuple(missed), any(fitting.releases(name_of(one)) for one in (*lacking, *missed)))
+        return cls(tuple(lacking), tuple(missed), tuple(map(fitting.next_release, (*missed, *lacking))))
 
     def __bool__(self) -> bool:
         return bool(self.lacking or self.missed)
@@ -29,14 +28,14 @@ class Shortfall:
 
 def ranked(shortfalls: Mapping[str, Shortfall], *, may_move: bool) -> Ranking:
     """`shortfalls`: by Python, in the order of preference. `may_move`: a requirement may get
-    another release. The nearest one to a pin that is too old is then found on the oldest Python."""
+    another release."""
 
     def is_fatal(python: str) -> bool:
         return bool(shortfalls[python].lacking) and not may_move
 
-    def rank(python: str) -> tuple[bool, int, int, str]:
+    def rank(python: str) -> tuple[object, ...]:
         own = shortfalls[python]
-        return is_fatal(python), len(own.missed), len(own.lacking), python if own.has_later else ""
+        return is_fatal(python), len(own.missed), len(own.lacking), own.instead
 
     best, *others = sorted(shortfalls, key=rank)
     tried, left = next(iter(shortfalls.values())), shortfalls[best]

@@ -25,6 +25,8 @@ from idunno.worker.storage import stored_files
 log = logging.getLogger("idunno.worker")
 
 RETRY_S: Final = 1.0
+COMPLETE_S: Final = 2.0
+"""The Python is only for display, and a model waits to serve meanwhile."""
 WRITES_MAX: Final = 5
 """A refused write has found another worker's signature. That vanishes before it is read only if the
 model is being redeployed repeatedly."""
@@ -46,8 +48,9 @@ class StoredSignature:
             return found
         try:
             content = signatures.encode(completed)
-            self._version = await stored_files.write(self._store, self._name, content, if_version=self._version)
-        except IdunnoError as error:  # it serves all the same, and usually another worker was faster
+            async with asyncio.timeout(COMPLETE_S):
+                self._version = await stored_files.write(self._store, self._name, content, if_version=self._version)
+        except (IdunnoError, TimeoutError) as error:  # it serves all the same, and usually another worker was faster
             log.info("Python not added to a signature", extra={"file": self._name, "error": str(error)})
         return completed
 

@@ -11,6 +11,7 @@ import asyncio
 import json
 import os
 import socket
+import sys
 from asyncio.base_subprocess import BaseSubprocessTransport
 from subprocess import DEVNULL, PIPE
 

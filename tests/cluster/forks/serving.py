@@ -81,13 +81,12 @@ def _prepare_for_children() -> None:
     """Do what a node and the launcher do before a child imports its modules."""
     from idunno.base.open_files import raise_limit
     from idunno.ipc import parent
-    from idunno.sandbox.child import launcher, stand_ins
+    from idunno.sandbox.child import bytecode, stand_ins
 
     raise_limit()
     stand_ins.install()
-    for name in launcher.SANDBOXED:
-        launcher._compile(os.path.join(os.path.dirname(parent.__file__), "..", name))
-    launcher._compile = lambda folder: None
+    bytecode.store(os.path.dirname(os.path.dirname(parent.__file__)), "")
+    bytecode.store = lambda package, cache: None
     die_with = parent.die_with
     parent.die_with = lambda node: die_with(_reporter)
 

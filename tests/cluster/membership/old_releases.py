@@ -48,24 +48,24 @@ def old_release(commit: str) -> Path:
 class Mixed(Cluster):
     """Nodes of two releases; commands are the new one's."""
 
-    def __init__(self, nodes: int, old: Path) -> None:
+    def __init__(self, nodes: int, old: Path, old_python: str = sys.executable) -> None:
         super().__init__(nodes)
-        self.old = old
+        self.old, self.old_python = old, old_python
 
     def up(self) -> object:
         """By the old release."""
         place = ("--dir", str(self.directory), "--port", str(self.port))
         return self.old_command("up", "--nodes", str(self.nodes), *place)
 
-    def old_command(self, *words: str) -> str:
+    def old_command(self, *words: str, timeout_s: float = 90) -> str:
         environment = {**self.environment(), "PYTHONPATH": str(self.old)}
         done = subprocess.run(
-            [sys.executable, "-m", "idunno", *words],
+            [self.old_python, "-m", "idunno", *words],
             env=environment,
             cwd=self.old,
             capture_output=True,
             text=True,
-            timeout=90,
+            timeout=timeout_s,
             check=False,
         )
         assert done.returncode == 0, done.stderr

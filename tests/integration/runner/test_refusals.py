@@ -19,6 +19,7 @@ from idunno.models import objects
 from idunno.models.findings import Gain, Remedy
 from idunno.models.hosted.access import PORTS_VARIABLE
 from idunno.sandbox.child import confine
+from idunno.sandbox.host.environment import Environment
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.worker.child.factory import ChildFactory
 from idunno.worker.core.process_spec import Network, ProcessSpec
@@ -63,7 +64,9 @@ async def loaded(folder, code, in_request="", *, network=None, environment="", *
     channels, process = ProcessChannels(), SimpleNamespace(log=[], refusals=[], causes=[], changed=[])
     channels.log_of = lambda *_: process.log.extend
     channels.folders.on_discard = lambda _, found: vars(process).update(found._asdict())
-    runner = await ChildFactory(Sandboxes(str(folder / "node")), channels)(ProcessSpec(environment, network))
+    runner = await ChildFactory(Sandboxes(str(folder / "node")), channels)(
+        ProcessSpec(Environment(environment), network)
+    )
     try:
         request = Load(str(folder / "m"), "python", 1, prove=False, **load)
         process.signature = (await runner.load(request, ProcessRole("m", 1, is_writable=True), timeout_s=120)).signature
@@ -154,7 +157,6 @@ async def test_an_exception_asks_by_its_class_and_never_by_the_users_words(tmp_p
         f"raise ValueError({words!r})",
         "{}['a']",
         "import absent.part",
-        "eval('(')",
         CONNECTIONS[0].format(ports[0]),
     ]
     async with loaded(
@@ -166,7 +168,6 @@ async def test_an_exception_asks_by_its_class_and_never_by_the_users_words(tmp_p
     assert [(one.remedy, one.subject) for one in process.causes] == [
         (Remedy(container=Gain.IMPORTED), "absent"),
         (Remedy(container=Gain.OWN_IMAGE), ""),
-        (Remedy(container=Gain.NEWER_PYTHON), ""),
         (Remedy(ports=(ports[0],)), ""),
     ]
 

@@ -3,6 +3,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import socket
 import subprocess
 from pathlib import Path
@@ -10,8 +11,12 @@ from pathlib import Path
 import pytest
 
 from idunno.sandbox.host import folders
+from idunno.sandbox.host.environment import Environment
 from idunno.sandbox.host.sandboxes import Sandboxes
+from tests.pythons import interpreters
 
+PYTHON = os.environ.get("IDUNNO_TEST_PYTHON", "")
+"""Another one than the node's, on which `scripts/test --pythons` runs these tests again."""
 IMPORTS = "import fcntl, json, os, resource, shutil, socket, subprocess, sys, threading, time\n"
 TRIES = """
 def main():
@@ -26,10 +31,12 @@ def main():
 """
 
 
-def environment(folder: Path, code: str) -> str:
+def environment(folder: Path, code: str) -> Environment:
     (folder / "packages").mkdir(exist_ok=True)
     (folder / "packages" / "fixture.py").write_text(IMPORTS + code)
-    return str(folder / "packages")
+    return (
+        interpreters.environment(PYTHON, str(folder / "packages")) if PYTHON else Environment(str(folder / "packages"))
+    )
 
 
 async def tried(folder: Path, lines: list[str], *, is_on: bool = True, **access: object) -> dict[str, str]:

@@ -180,7 +180,7 @@ async def test_what_libraries_do_goes_on_working(tmp_path, node):
 
 
 async def test_a_wheels_shared_libraries_are_found_but_never_loaded_before_the_sandbox(tmp_path, node):
-    libraries = Path(environment(tmp_path, ""), LIBRARIES)
+    libraries = Path(environment(tmp_path, "").folder, LIBRARIES)
     libraries.mkdir()
     maps = Path("/proc/self/maps").read_text()
     shutil.copy(re.search(r"/\S*/libm[.-]\S*", maps)[0], libraries / "libbrought.so.1")
@@ -190,7 +190,7 @@ async def test_a_wheels_shared_libraries_are_found_but_never_loaded_before_the_s
 
 
 async def test_the_nodes_pyarrow_replaces_one_that_cannot_work_and_runs_its_threads(tmp_path, node):
-    packages = Path(environment(tmp_path, ""))
+    packages = Path(environment(tmp_path, "").folder)
     (packages / "pyarrow-11.0.0.dist-info").mkdir()
     (packages / "pyarrow.py").write_text("raise OSError('it was built for numpy 1')")
     lines = [

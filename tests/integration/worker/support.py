@@ -9,7 +9,8 @@ from idunno.base.errors import Conflict, NotFound
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import Block, ModelFile
 from idunno.sandbox.host.sandboxes import Sandboxes
-from idunno.worker.environments.environments import Environments, Progress
+from idunno.worker.environments.environments import Environments
+from idunno.worker.environments.progress import Progress
 
 
 class Store:
@@ -39,12 +40,13 @@ class Store:
 
 
 def worker(folder, store, *, is_on=True, **settings):
-    variables = {"PIP_CONFIG_FILE": "/dev/null", "HOME": str(folder), **(settings or {"PIP_NO_INDEX": "1"})}
+    variables = {"PIP_CONFIG_FILE": "/dev/null", "HOME": str(folder), "UV_PYTHON_DOWNLOADS": "never"}
+    variables |= {**(settings or {"PIP_NO_INDEX": "1"})}
     return Environments(
         Sandboxes(str(folder), is_on=is_on), store, ClusterStateMachine(), bytes_max=10**9, variables=variables
     )
 
 
 async def installed(environments, files):
-    async with environments.held(files, Progress()) as folder:
-        return sorted(path.name for path in Path(folder).iterdir())
+    async with environments.held(files, Progress()) as provided:
+        return sorted(path.name for path in Path(provided.environment.folder).iterdir())

@@ -5,8 +5,10 @@ import asyncio
 import functools
 import hashlib
 import http.server
+import os
 import socket
 import threading
+from types import SimpleNamespace
 
 import pytest
 
@@ -22,7 +24,7 @@ from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.environments.environments import Environments
 from idunno.worker.environments.installed import Installed
 from idunno.worker.environments.keyring import with_passwords
-from idunno.worker.environments.wheel_lists import StoredLists, Wheel
+from idunno.worker.environments.wheel_lists import StoredLists, Wheel, WheelList, platform_for
 from idunno.worker.hosting.model_code import Unresolvable
 from tests.integration.worker.support import Store, installed, worker
 from tests.support.samples.wheels import wheel
@@ -58,11 +60,15 @@ async def test_one_worker_resolves_and_others_install_the_same_without_an_index(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", ["", FIT])
-async def test_another_python_needs_no_index_for_stored_wheels_that_fit(tmp_path, index, monkeypatch, mode):
+async def test_another_platform_needs_no_index_for_stored_wheels_that_fit(tmp_path, index, monkeypatch, mode):
     store = Store()
     files = [store.file("requirements.txt", f"{mode}\ntop\n".encode())]
     first = await installed(worker(tmp_path / "n1", store, PIP_INDEX_URL=index), files)
-    monkeypatch.setattr("idunno.worker.environments.wheel_lists.PLATFORM", "another")
+    system = os.uname()
+    monkeypatch.setattr(
+        "idunno.worker.environments.wheel_lists.os",
+        SimpleNamespace(uname=lambda: type(system)((*system[:4], "another"))),
+    )
     assert await installed(worker(tmp_path / "n2", store), files) == first
 
 
@@ -176,31 +182,43 @@ async def test_a_worker_without_a_sandbox_takes_only_the_code_of_admins(tmp_path
     with pytest.raises(ModelFailed, match=r"no sandbox, because .* sandbox = false.* ann is not"):
         environments.environment(Assignment("m", 1, "python", [], owner="ann"), [], asyncio.Event())
     for kind, owner in (("onnx", "ann"), ("python", "root@local")):
-        async with environments.environment(Assignment("m", 1, kind, [], owner=owner), [], asyncio.Event()) as folder:
-            assert folder == ""
+        async with environments.environment(Assignment("m", 1, kind, [], owner=owner), [], asyncio.Event()) as provided:
+            assert not provided.environment
 
 
-async def test_the_first_list_counts_for_all_that_can_install_it():
+async def test_the_first_list_decides_the_python_and_counts_for_all_that_can_install_it():
     store = Store()
-    foreign, first, second = (
-        [Wheel(f"a-{one}.whl", one, 1)] for one in ("1-cp39-cp39-win_amd64", "1-py3-none-any", "2-py3-none-any")
-    )
-    await StoredLists(store, "e/").add(foreign)
-    assert await StoredLists(store, "e/").read() is None
-    assert await StoredLists(store, "e/").add(first) == first
-    assert await StoredLists(store, "e/").add(second) == first
+
+    def listed(python, name):
+        return WheelList(platform_for(python), [Wheel(f"a-{name}.whl", name, 1)])
+
+    async def read_then_add(one, pythons=("3.12", "3.14")):
+        lists = StoredLists(store, "e/lists.json", pythons)
+        found = await lists.read()
+        assert await lists.add(one)
+        return found
+
+    late = StoredLists(store, "e/lists.json", ("3.12", "3.14"))
+    assert await late.read() is None
+    assert await read_then_add(listed("3.11", "1-py3-none-any")) is None
+    assert await read_then_add(listed("3.12", "1-cp312-cp312-win_amd64")) is None
+    assert await read_then_add(listed("3.14", "1-py3-none-any")) is None
+    assert await read_then_add(first := listed("3.12", "1-py3-none-any")) is None
+    assert await read_then_add(listed("3.12", "2-py3-none-any")) == first
+    assert not await late.add(listed("3.14", "2-py3-none-any"))
+    assert await late.read() == first
 
 
 async def test_packages_are_shared_and_the_longest_unused_environment_goes_first(tmp_path):
     disk = Installed(tmp_path, 3_500_000)
-    a, b, c, d = (Wheel(name, name, 1) for name in "abcd")
+    a, b, c, d = "abcd"
 
     async def install(*wheels):
         async with disk.held(wheels):
             for one in wheels:
                 if not await disk.has_package(one):
                     (tmp_path / "new").mkdir()
-                    (tmp_path / "new" / one.file).write_bytes(b"x" * 1_000_000)
+                    (tmp_path / "new" / one).write_bytes(b"x" * 1_000_000)
                     await disk.add_package(one, tmp_path / "new")
             await disk.finish(wheels)
 

@@ -13,7 +13,7 @@ from idunno.base.errors import ModelFailed
 from idunno.models.findings import findings_of
 from idunno.models.requirements.indexes import CUDA_NOTICE
 from idunno.runner import relaxed
-from idunno.worker.environments.environments import Progress
+from idunno.worker.environments.progress import Progress
 from idunno.worker.hosting.model_code import Unresolvable
 from tests.integration.worker.support import Store, worker
 from tests.support.samples.package_lists import PRIVATE, PYPI, packages, stored

@@ -10,7 +10,7 @@ import pytest
 from idunno.models.findings import Gain, Remedy, findings_of
 from idunno.models.requirements import FIT, PREFER, RELAX
 from idunno.runner import relaxed
-from idunno.worker.environments.environments import Progress
+from idunno.worker.environments.progress import Progress
 from idunno.worker.hosting.model_code import Unresolvable
 from tests.integration.worker.support import Store, installed, worker
 from tests.support.samples.wheels import wheel
@@ -86,9 +86,9 @@ async def test_a_private_package_is_neither_moved_nor_replaced_by_a_namesake(nod
 async def test_each_change_is_told(node, tmp_path, monkeypatch):
     content = f"{RELAX}\nstuck==1.0\nlow==1.0\nnever==4\n".encode()
     (tmp_path / "requirements.txt").write_bytes(content)
-    async with node[1].held([node[0].file("requirements.txt", content)], Progress()) as folder:
+    async with node[1].held([node[0].file("requirements.txt", content)], Progress()) as (environment, _):
         with monkeypatch.context() as patch:
-            patch.setattr(sys, "path", [folder, *(one for one in sys.path if "site-packages" not in one)])
+            patch.setattr(sys, "path", [environment.folder, *(one for one in sys.path if "site-packages" not in one)])
             changed, left_out, advice = relaxed.changes(tmp_path)
     assert changed.endswith("changed stuck==1.0 to 1.2")
     assert "never==4, unbuilt:" in left_out

@@ -7,8 +7,9 @@ from collections import defaultdict
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 
 from idunno.base.tasks import begin
+from idunno.sandbox.host.environment import Environment
 from idunno.worker.core.process_spec import ProcessSettings, Revision
-from idunno.worker.hosting.model_code import ModelCode
+from idunno.worker.hosting.model_code import ModelCode, Provided
 from idunno.worker.hosting.restarts import SettingsSource
 from idunno.worker.hosting.volume_access import VolumeAccess, VolumeBusy
 
@@ -30,7 +31,7 @@ class Packages(ModelCode):
     """Only a model with packages of its own gets a standby."""
 
     def environment(self, assignment, files, is_first):
-        return nullcontext("packages")
+        return nullcontext(Provided(Environment("packages")))
 
 
 class Volumes(VolumeAccess):

@@ -5,10 +5,12 @@ import zipfile
 from pathlib import Path
 
 
-def wheel(folder: Path, name: str, version: str, *needs: str, more: dict[str, str] | None = None) -> Path:
+def wheel(
+    folder: Path, name: str, version: str, *needs: str, more: dict[str, str] | None = None, tag: str = "py3-none-any"
+) -> Path:
     """A package whose VERSION is that version."""
     folder.mkdir(parents=True, exist_ok=True)
-    path, info = folder / f"{name}-{version}-py3-none-any.whl", f"{name}-{version}.dist-info"
+    path, info = folder / f"{name}-{version}-{tag}.whl", f"{name}-{version}.dist-info"
     metadata = [
         "Metadata-Version: 2.1",
         f"Name: {name}",
@@ -18,7 +20,7 @@ def wheel(folder: Path, name: str, version: str, *needs: str, more: dict[str, st
     files = {
         f"{name}/__init__.py": f"VERSION = {version!r}\n",
         f"{info}/METADATA": "\n".join(metadata) + "\n",
-        f"{info}/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
+        f"{info}/WHEEL": f"Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: {tag}\n",
         f"{info}/RECORD": "",
         **(more or {}),
     }

@@ -60,7 +60,6 @@ FAILURES = {
     "KeyError: 1; .python-version: the project declares Python 3.8, but idunno runs on Python 3.11": [Gain.PYTHON],
     "pylock.toml is for Python >=3.13, but the worker has Python 3.11.7": [Gain.PYTHON],
     "KeyError: 1; m.pkl was saved with scikit-learn 0.22, but 1.5.0 is installed": [Gain.PYTHON],
-    "SyntaxError: invalid syntax (a.py, line 1)": [Gain.NEWER_PYTHON],
     "ImportError: libGL.so.1: cannot open shared object file": [Gain.SYSTEM_PACKAGES, Gain.OWN_IMAGE],
     "the workers' index has no wheel that works on Python 3.11 for a==1": [Gain.ANY_PACKAGES],
     "ERROR: only wheels for Python 3.11 are installed": [Gain.ANY_PACKAGES],

@@ -12,7 +12,7 @@ from idunno.sandbox.child.packages import _Lender, has_unusable_pyarrow
 
 def test_versions_are_found_after_the_backport_of_importlib_metadata_has_been_imported(monkeypatch):
     monkeypatch.delattr(PathFinder, "find_distributions", raising=False)  # as that package does
-    found = _Lender(sys.path).find_distributions(DistributionFinder.Context(name="numpy"))
+    found = _Lender(sys.path, []).find_distributions(DistributionFinder.Context(name="numpy"))
     assert next(found).name == "numpy"
 
 
@@ -29,4 +29,4 @@ def test_versions_are_found_after_the_backport_of_importlib_metadata_has_been_im
     ],
 )
 def test_a_pyarrow_that_fails_beside_the_environments_numpy_or_pandas_is_recognised(packages, expected):
-    assert has_unusable_pyarrow(["pyarrow", *(f"{one}.dist-info" for one in packages.split())]) == expected
+    assert has_unusable_pyarrow(dict(one.split("-") for one in packages.split())) == expected

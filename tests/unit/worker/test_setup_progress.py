@@ -2,7 +2,7 @@
 
 import asyncio
 
-from idunno.worker.environments.environments import DETAIL_S, RESOLVING, Progress
+from idunno.worker.environments.progress import DETAIL_S, RESOLVING, Progress
 from idunno.worker.environments.wheel_lists import Wheel
 
 WHEELS = [Wheel(f"package{number}-1.0-py3-none-any.whl", "", 1000) for number in range(46)]

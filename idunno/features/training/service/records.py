@@ -50,6 +50,7 @@ class Training(Versioned, frozen=True, kw_only=True):
     finished_ms: int = 0
     reason: str = ""
     digest: str = ""  # of all that determines the result of a conversion
+    lacks_python: list[NodeId] = msgspec.field(default_factory=list)  # the workers that could not get its Python
 
     @property
     def has_ended(self) -> bool:

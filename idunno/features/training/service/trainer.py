@@ -28,6 +28,7 @@ from idunno.features.training.service.records import Records, Training
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.calls import DEPLOY, GET_MODEL, DeployModel, GetModel, ModelInfo
 from idunno.wire.calls import Actor
+from idunno.worker.hosting.model_code import LacksPython
 
 log = logging.getLogger("idunno.worker")
 
@@ -125,7 +126,7 @@ class Trainer:
         return msgspec.structs.replace(training, state="waiting") if training.node == self._node.id else training
 
     async def _take(self, training: Training, now_ms: int) -> None:
-        if training.attempt >= ATTEMPTS_MAX:
+        if training.attempt >= ATTEMPTS_MAX + len(training.lacks_python):
             why = training.reason or "its worker was lost"
             await self._records.end(
                 training, "failed", now_ms, reason=f"it was started {ATTEMPTS_MAX} times; last error: {why}"
@@ -162,7 +163,10 @@ class Trainer:
                 failure = error
             why = one_line(str(failure or ""), characters_max=1000)
             await self._records.keep_printed(training.training, self._output.whole())
-            if failure is None or isinstance(failure, FINAL):
+            tried = [*training.lacks_python, self._node.id]
+            if isinstance(failure, LacksPython) and not set(self._eligible()).issubset(tried):
+                await self._records.change(training, state="waiting", reason=why, lacks_python=tried)
+            elif failure is None or isinstance(failure, FINAL):
                 state = "success" if failure is None else "failed"
                 await self._records.end(training, state, self._node.now_ms(), reason=why, model_version=version)
             else:

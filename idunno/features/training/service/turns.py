@@ -40,7 +40,8 @@ def free_workers(
 ) -> list[NodeId]:
     """Those that may take it now, in an order that differs for each attempt."""
     busy = {_host(node) for one in all_trainings if (node := worker_of(one, roster, now_ms)) is not None}
-    nodes = [node.node for node in map(roster.node, eligible) if may_work(node, now_ms) and _host(node) not in busy]
+    able = [node for node in eligible if node not in training.lacks_python] or eligible
+    nodes = [node.node for node in map(roster.node, able) if may_work(node, now_ms) and _host(node) not in busy]
     return sorted(nodes, key=lambda node: (node == training.node, zlib.crc32(f"{training.training}{node}".encode())))
 
 

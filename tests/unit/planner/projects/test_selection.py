@@ -15,10 +15,9 @@ from idunno.client.compat import with_installable_lock
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.files import files_in
 from idunno.models.kinds.repositories import Choices
-from idunno.models.known.pythons import unmet
 from idunno.models.requirements import FIT, read_mode
 from idunno.models.requirements.indexes import CUDA_NOTICE, TORCH_NOTE
-from idunno.models.requirements.install_options import Lock, python_warnings, read_options
+from idunno.models.requirements.install_options import Lock, read_options
 from idunno.planner.packages.choosing import packages_of
 from idunno.planner.projects.find import find_project
 from idunno.planner.runs.options import ProjectOptions
@@ -262,12 +261,6 @@ def test_only_a_strict_lock_minds_the_patch_release_of_python():
     later = (f">=3.{sys.version_info.minor}.99",)
     assert not Lock("uv.lock", later).mismatch()
     assert Lock("pylock.toml", later, is_strict=True).mismatch()
-
-
-@pytest.mark.parametrize("declared", [{}, {".python-version": "3.99", "pyproject.toml": ">=3.99"}])
-def test_a_project_for_another_python_gets_one_warning(declared):
-    (warning,) = python_warnings(unmet(declared), Lock("uv.lock", (">=3.99",)))
-    assert all(word in warning for word in (*declared, "uv.lock", "3.99", "hashes"))
 
 
 @pytest.mark.real_time

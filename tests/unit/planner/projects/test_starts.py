@@ -146,7 +146,7 @@ def test_a_plain_project_has_no_warning(encoding):
     found = find(
         {"app.py": SCRIPT} | {name: text.replace("\n", "\r\n").encode(encoding) for name, text in files.items()}
     )
-    assert (found.warnings, found.other_pythons) == ([], [])
+    assert found.warnings == []
 
 
 @pytest.mark.parametrize(
@@ -301,9 +301,9 @@ def test_no_credential_is_stored(line):
         ("app.yaml", "runtime: python39"),
     ],
 )
-def test_another_python_is_named(code, file, text):
-    (line,) = find({**code, file: text}).other_pythons
-    assert all(part in line for part in (file, "3.9", PYTHON))
+def test_an_older_python_than_the_sandbox_has_is_named(code, file, text):
+    (line,) = find({**code, file: text}).warnings
+    assert all(part in line for part in (file, "3.9", pythons.RANGE))
 
 
 def test_ranges_of_pythons_are_compared_by_minor_release():

@@ -12,8 +12,9 @@ from msgspec.structs import replace
 
 from idunno.base.errors import ModelFailed
 from idunno.models.signature import Signature, TensorSpec
+from idunno.sandbox.host.environment import Environment
 from idunno.scheduler.core.dispatch.queues import PLAN
-from idunno.worker.hosting.model_code import ModelCode
+from idunno.worker.hosting.model_code import ModelCode, Provided
 from idunno.worker.processes import standby
 from tests.support.worker import until
 from tests.unit.worker.hosting.support import NEED
@@ -25,7 +26,7 @@ SIGNATURE = Signature("sklearn", (TensorSpec("x", "float32", (None, 2)),), (), b
 
 class OwnPackages(ModelCode):
     def environment(self, *arguments: Any) -> Any:
-        return nullcontext("/packages")
+        return nullcontext(Provided(Environment("/packages")))
 
 
 @pytest.fixture
