@@ -113,7 +113,9 @@ def load_model(
     findings = (*signature.findings, *as_json(start.findings))
     warnings = (*signature.warnings, *relaxed.changes(path))
     signature = replace(signature, differences=(*of_lock, *start.differences), findings=findings)
-    return BatchedModel(model, replace(signature, mismatches=tuple(map(str, different)), warnings=warnings))
+    return BatchedModel(
+        model, replace(signature, mismatches=tuple(f"{one}: {one.remedy}" for one in different), warnings=warnings)
+    )
 
 
 def _load(

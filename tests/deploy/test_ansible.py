@@ -334,8 +334,9 @@ def test_an_upgrade_stops_at_the_first_node_that_cannot_serve_and_can_be_undone(
         site = Site(stack, tmp_path_factory.mktemp("site"), wheel)
         site.variables["idunno_settings"]["containers"] = "off"  # the install of Podman would only take time
         site.play(**previous)
-        write_model(site.folder / "files/pinned", PREVIOUS_PYTHON)
-        site.hosts["a"].idunno("deploy", "double", "/srv/files/pinned")
+        # Without requirements it moves to the nodes' new Python, which lacks this module.
+        (site.folder / "files/old.py").write_text("import imp\ndef predict(batch):\n    return batch[:, 0] * 2\n")
+        site.hosts["a"].idunno("deploy", "double", "/srv/files/old.py")
         newer = {"idunno_wait_s": 45}
         with site.serving(), site.restarting("a"):
             assert re.search(r"since a was started.*double", site.play(fails=True, **newer))

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from idunno.base.errors import NoRoom
-from idunno.worker.environments.installed import Installed
 from idunno.worker.hosting.model_code import LacksPython
 from idunno.worker.pythons.interpreters import Interpreters
+from idunno.worker.storage.installed import Installed
 from tests.pythons.interpreters import interpreter
 
 RELEASES = "https://github.com/astral-sh/python-build-standalone/releases/download"

@@ -40,7 +40,9 @@ def convert(conversion: Conversion, folder: Path) -> None:
 class Served:
     """A model whose files were copied as a deploy does it."""
 
-    def __init__(self, path: Path, work: Path, api: str = "", choices: Choices | None = None) -> None:
+    def __init__(
+        self, path: Path, work: Path, api: str = "", choices: Choices | None = None, *, is_checked: bool = False
+    ) -> None:
         found, self.work, self.child = find_model(path, api, choices), work, ModelRunner()
         for file in found.files:
             copy = work / "model" / file.name
@@ -48,7 +50,7 @@ class Served:
             copy.write_bytes(file.content if file.path is None else file.path.read_bytes())
         if found.conversion is not None:
             convert(found.conversion, work / "model")
-        self._handle(Load(str(work / "model"), found.runtime, 1))
+        self._handle(Load(str(work / "model"), found.runtime, 1, is_checked=is_checked))
 
     @property
     def signature(self):
@@ -132,12 +134,12 @@ def serve(tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "dont_write_bytecode", sys.dont_write_bytecode)
     monkeypatch.setattr(os, "environ", dict(os.environ))
 
-    def load(model, toml="", api="", **choices):
+    def load(model, toml="", api="", *, is_checked=False, **choices):
         work = tmp_path / f"served-{len(os.listdir(tmp_path))}"
         if isinstance(model, str):
             files = {"model.py": HEAD + textwrap.dedent(model)} | ({"model.toml": toml} if toml else {})
             model = write(work / "given", files)
-        return Served(model, work, api, Choices(**choices))
+        return Served(model, work, api, Choices(**choices), is_checked=is_checked)
 
     before = sys.modules.copy()
     yield load

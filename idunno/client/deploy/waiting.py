@@ -32,6 +32,7 @@ from idunno.models.findings import (
 )
 from idunno.models.kinds import FoundModel, kind
 from idunno.models.known.credentials import redacted
+from idunno.models.known.pythons import SUPPORTED
 from idunno.planner.runs.options import ProjectOptions
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
 from idunno.scheduler.api.calls import GET_MODEL, ByModel, DeployModel, GetModel, ModelInfo
@@ -179,7 +180,8 @@ def explain_failure(
 def _next_deploys(found: FoundModel, project: ProjectOptions, causes: Sequence[Finding]) -> tuple[Offer, ...]:
     project = replace(project, env_file=project.env_file or found.unused_env_file)
     apps = list(map(project.taking, offers_in(found.findings)))
-    if project.path and not project.container and (python := max((one.remedy.python for one in causes), default="")):
+    python = next((one.remedy.python for one in causes if one.remedy.python in SUPPORTED), "")
+    if python and project.path and not project.container:
         return tuple(replace(one, python=python).offer() for one in apps or [project])
     may_relax = project.path and not (project.relax or project.container)
     if may_relax and any(one.remedy.relax for one in causes):

@@ -278,7 +278,7 @@ def deploy_notices(model: str, signature: Signature) -> Iterator[str]:
     from idunno.models.kinds.usage import EXPECT
 
     for mismatch in signature.mismatches or ():
-        yield f"warning: {model} may predict otherwise than where it was trained, because {mismatch}"
+        yield f"warning: {model} may predict otherwise than where it was trained, because {mismatch}; {EXPECT}"
     if signature.mismatches is None and signature.kind in _KINDS_WITH_RELEASES:
         yield f"a worker that is not upgraded has loaded {model}, and ignores which releases saved its files; {EXPECT}"
     policy = signature.batching

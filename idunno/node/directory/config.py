@@ -94,8 +94,8 @@ class NodeConfig:
     sandbox_disk: str = "4 GB"
     """The disk quota of each model process and each training run."""
     environments_disk: str = "20 GB"
-    """The disk limit for the installed Python packages of models. Environments that no model on
-    this node uses are evicted first."""
+    """The disk limit for the installed Python packages and downloaded interpreters of models.
+    Environments that no model on this node uses are evicted first."""
     task_limit_s: int = 300
     """The timeout of one task, in seconds. A model process that exceeds it is killed."""
     warm_runner: bool = True

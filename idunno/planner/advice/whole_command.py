@@ -15,6 +15,7 @@ from idunno.models.findings import Finding, Gain, Kind, Offer, Remedy, findings_
 from idunno.models.hosted.changed_files import is_within
 from idunno.models.hosted.links import links_in
 from idunno.models.hosted.web import WEB
+from idunno.models.known.pythons import SUPPORTED
 from idunno.planner.advice.attempts import OF_A_RUN, Attempt, plan_attempt, with_first_script
 from idunno.planner.advice.carrying import carried_options
 from idunno.planner.advice.gpu_offers import gpu_build, with_gpus
@@ -179,9 +180,10 @@ def _without_fetch(remedy: Remedy) -> Remedy:
 
 def _with_remedy(options: ProjectOptions, remedy: Remedy) -> ProjectOptions:
     """The user's own options win, except a Python for which its pins cannot be installed."""
-    if remedy.python:
+    has_python = bool(remedy.python) and (bool(options.container) or remedy.python in SUPPORTED)
+    if has_python:
         options = replace(options, python=remedy.python)
-    if remedy.relax and not (options.container or remedy.python):
+    if remedy.relax and not (options.container or has_python):
         options = replace(options, relax=True)
     if remedy.fetch and options.fetch is None and not options.fetches:
         options = replace(options, fetch=True)

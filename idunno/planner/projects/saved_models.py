@@ -111,7 +111,11 @@ def unusable_apps(folder: Folder) -> list[Finding]:
         return []
     if name in folder.invalid:
         text = f"its web app {name} is not valid Python {platform.python_version()}: {folder.invalid[name]}"
-        return [Finding.plain(f"{text}; if it is for a newer Python, run idunno's client on that one")]
+        return [
+            Finding.outside_container(
+                Gain.PYTHON, f"{text}; if it is for a newer Python, run idunno's client on that one"
+            )
+        ]
     text = (
         f"{name} makes its web app only as a script, or from arguments: make it a global variable, or name its "
         "factory's call, as in `--web 'MODULE:create_app(\"production\")'`"

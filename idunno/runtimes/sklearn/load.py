@@ -123,4 +123,4 @@ def _naming_versions(path: Path) -> Iterator[None]:
 
 @cache
 def _mismatch(path: Path) -> str:
-    return "; ".join(map(str, mismatches({path.name: path})))
+    return "; ".join(f"{one}: {one.remedy}" for one in mismatches({path.name: path}))

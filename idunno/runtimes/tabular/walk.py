@@ -114,7 +114,10 @@ class Walk:
     def _got_frame(self, step: Any) -> bool:
         """A booster's names may have been given by hand, and it takes an array of numbers too."""
         booster = self.booster(step)
-        return bool(self._shape(step)[0] if booster is None else booster.categories or booster.doubt)
+        if booster is not None:
+            return bool(booster.categories or booster.doubt)
+        names = self._shape(step)[0]
+        return names != [f"x{at}" for at in range(len(names))]  # feature-engine makes these up for an array
 
     def _has_open(self, columns: Columns) -> bool:
         """Whether some are inputs that no step has taken as numbers yet."""

@@ -40,13 +40,13 @@ from idunno.sdfs.core.environment_names import (
     is_wheel,
 )
 from idunno.worker.core.process_spec import Fetched, Network
+from idunno.worker.environments.choosing import NODES_PYTHON
 from idunno.worker.environments.granted_network import GrantedNetwork
 from idunno.worker.environments.progress import Progress
 from idunno.worker.environments.provider import Order, Provider
 from idunno.worker.environments.upstream_access import network_for, settings_file
 from idunno.worker.environments.wheel_lists import Lists, LocalLists, StoredLists
 from idunno.worker.hosting.model_code import ModelCode, Provided, Unresolvable
-from idunno.worker.pythons.choosing import NODES_PYTHON
 from idunno.worker.pythons.lent import is_onnx
 from idunno.worker.storage import stored_files
 from idunno.worker.storage.model_files import is_fetched, is_of_image

@@ -31,7 +31,7 @@ from idunno.worker.environments.fitting import Demand, Fitting
 from idunno.worker.environments.hashes import HashedPin, hashed_pins
 from idunno.worker.environments.index_files import IndexFiles
 from idunno.worker.environments.preferences import CUDA_FOUND, RANKING, REFUSAL, Ranking, Wanted
-from idunno.worker.pythons.ranking import Shortfall, ranked
+from idunno.worker.environments.ranking import Shortfall, ranked
 
 TURNS_MAX: Final = 200
 """Each turn settles one conflict, or passes over one release."""

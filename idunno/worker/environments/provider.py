@@ -1,7 +1,8 @@
 # Turns requirements into an environment on this machine.
 #
 # Rule 1: one worker chooses the Python and resolves, and stores the wheels (resolver.py,
-#         wheel_lists.py). All install exactly these (installed.py). A failure is not stored.
+#         wheel_lists.py). All install exactly these (storage/installed.py). A failure is not
+#         stored.
 # Rule 2: a model without requirements has the node's own packages, if it may have the node's
 #         Python. So has one that allows it (OWN_PACKAGES), if they are the versions that it names.
 # Rule 3: on another Python, what the node would lend is a second list beside the model's.
@@ -30,16 +31,16 @@ from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.one_shot import finished
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.sdfs.core.environment_names import WHEEL_LISTS
-from idunno.worker.environments.installed import Installed, wheel_package
+from idunno.worker.environments.choosing import NODES_PYTHON, first_that_resolves, narrowed
 from idunno.worker.environments.preferences import Wanted
 from idunno.worker.environments.progress import RESOLVING, Progress
 from idunno.worker.environments.resolver import BROUGHT, Resolver
 from idunno.worker.environments.wheel_lists import Lists, Wheel, WheelList, platform_for
 from idunno.worker.environments.wheel_tags import can_install
 from idunno.worker.hosting.model_code import Provided
-from idunno.worker.pythons.choosing import NODES_PYTHON, first_that_resolves, narrowed
 from idunno.worker.pythons.interpreters import Interpreters
 from idunno.worker.pythons.lent import lent_lines
+from idunno.worker.storage.installed import Installed, wheel_package
 from idunno.worker.storage.stored_files import on_disk
 
 FOLDER: Final = "environments"
@@ -107,7 +108,7 @@ class Provider:
     async def _hold_lent(self, stack: AsyncExitStack, order: Order, own: WheelList) -> WheelList:
         """Rule 3. A model with the same requirements may need other lines, so they name the
         list."""
-        lines = lent_lines(own.wheels, may_run_onnx=order.may_run_onnx)
+        lines = lent_lines((wheel.pin for wheel in own.wheels), may_run_onnx=order.may_run_onnx)
         name = f"lent-{hashlib.sha256(' '.join([own.python, *lines]).encode()).hexdigest()[:16]}.json"
         names = set(map(name_of, lines[1:]))
         wheels = {file: write for file, write in order.wheels.items() if name_of(file.partition("-")[0]) in names}

@@ -16,9 +16,9 @@ import msgspec
 
 from idunno.base.errors import Conflict, NotFound
 from idunno.sdfs.client.file_client import FileClient
-from idunno.worker.environments.installed import Installed, cache_tag, wheel_package
 from idunno.worker.environments.wheel_tags import can_install
 from idunno.worker.storage import stored_files
+from idunno.worker.storage.installed import Installed, cache_tag, wheel_package
 from idunno.worker.storage.stored_files import on_disk
 
 

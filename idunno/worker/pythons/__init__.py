@@ -1,1 +1,1 @@
-"""The Pythons of models (decision 120)."""
+"""What a worker needs for another Python than its own (decision 120)."""

@@ -16,9 +16,9 @@ from typing import Final
 from idunno.base.errors import ModelFailed
 from idunno.models.known.pythons import SUPPORTED
 from idunno.sandbox.host.environment import OWN_INTERPRETER, Interpreter
-from idunno.worker.environments.installed import Installed, interpreter_package
 from idunno.worker.hosting.model_code import LacksPython
 from idunno.worker.pythons import uv_commands
+from idunno.worker.storage.installed import Installed, interpreter_package
 from idunno.worker.storage.stored_files import on_disk
 
 log = logging.getLogger("idunno.worker")

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable
 from importlib.util import find_spec
 from typing import Final
 
 from idunno.models.requirements import NO_DEPS
 from idunno.models.requirements.lines import name_of
 from idunno.sandbox.child.packages import has_unusable_pyarrow, needs_old_pyarrow
-from idunno.worker.environments.wheel_lists import Wheel
 
 PROTOCOL: Final = "msgspec>=0.19"
 """It is lent even to a model that has its own."""
@@ -23,12 +22,12 @@ def is_onnx(path: str) -> bool:
     return path.lower().endswith((".onnx", ".ort"))
 
 
-def lent_lines(wheels: Sequence[Wheel], *, may_run_onnx: bool) -> list[str]:
-    """The requirements for what a model with these wheels lacks."""
+def lent_lines(pins: Iterable[str], *, may_run_onnx: bool) -> list[str]:
+    """The requirements for what a model with these packages lacks."""
     lines = [*NEEDED, "typing-extensions"]
     lines += [ONNXRUNTIME] if may_run_onnx else []
     lines += [HEIC] if find_spec("pillow_heif") else []
-    versions = {name_of(wheel.pin): wheel.pin.partition("==")[2] for wheel in wheels}
+    versions = {name_of(pin): pin.partition("==")[2] for pin in pins}
     lacking = [line for line in lines if name_of(line) not in versions]
     if "pyarrow" not in versions or has_unusable_pyarrow(versions):
         lacking.append(f"{PYARROW},<26" if needs_old_pyarrow(versions) else PYARROW)

@@ -29,7 +29,7 @@ WAIT = "threading.Event().wait()"
 @pytest.fixture
 def run(tmp_path, monkeypatch):
     """Runs a line of code as `finished` does."""
-    monkeypatch.syspath_prepend(environment(tmp_path, MAIN))
+    monkeypatch.syspath_prepend(environment(tmp_path, MAIN).folder)
     monkeypatch.syspath_prepend(tmp_path / "absent")  # a node leaves out the first entry
     sandboxes = Sandboxes(str(tmp_path / "node"))
 

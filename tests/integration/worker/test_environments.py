@@ -22,10 +22,10 @@ from idunno.models.requirements.pip_settings import pip_settings
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.environments.environments import Environments
-from idunno.worker.environments.installed import Installed
 from idunno.worker.environments.keyring import with_passwords
 from idunno.worker.environments.wheel_lists import StoredLists, Wheel, WheelList, platform_for
 from idunno.worker.hosting.model_code import Unresolvable
+from idunno.worker.storage.installed import Installed
 from tests.integration.worker.support import Store, installed, worker
 from tests.support.samples.wheels import wheel
 

@@ -13,6 +13,7 @@ import pytest
 
 from idunno.base.errors import ModelFailed
 from idunno.models.findings import findings_of
+from idunno.models.requirements.python_choice import PythonChoice
 from idunno.worker.environments.pip_process import is_absent
 from idunno.worker.hosting.model_code import Unresolvable
 from tests.integration.worker.support import Store, installed, worker
@@ -118,12 +119,12 @@ def page(form, limits):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("form", ["html", "json"])
-async def test_pins_for_a_newer_python_fail_with_that_python(indexes, form):
-    indexes.private.faults["/top/"] = [page(form, {"top-3.0-cp321-cp321-linux_x86_64.whl": ">=3.21"})]
-    indexes.private.faults["/low/"] = [page(form, {"low-3.0-py3-none-any.whl": ">=3.20"})]
-    with pytest.raises(Unresolvable, match=r"Python 3\.21") as caught:
-        await indexes.versions(b"top==3.0\nlow==3.0")
-    assert [one.remedy.python for one in findings_of(caught.value)] == ["3.21"]
+async def test_the_pages_of_an_index_show_which_python_has_the_pins(indexes, form):
+    indexes.private.faults["/top/"] = [page(form, {"top-3.0-cp312-none-any.whl": "", "top-3.0-cp313-none-any.whl": ""})]
+    indexes.private.faults["/low/"] = [page(form, {"low-3.0-py3-none-any.whl": "<3.13"})]
+    with pytest.raises(Unresolvable, match=r"--python 3\.12") as caught:
+        await indexes.versions(PythonChoice.given("3.14").written_into(b"top==3.0\nlow==3.0"))
+    assert [one.remedy.python for one in findings_of(caught.value)] == ["3.12"]
 
 
 @pytest.mark.slow

@@ -56,8 +56,8 @@ class Project:
         node = worker(self.folder / "n1", store, PIP_NO_INDEX="1", PIP_FIND_LINKS=f"{self.index} {more_links}")
         found = packages(self.root, files, **options)
         sent = [store.file(one.name, one.path.read_bytes() if one.path else one.content) for one in found.files]
-        async with node.held(sent, self.progress) as folder:
-            self.environment = folder
+        async with node.held(sent, self.progress) as provided:
+            self.environment = folder = provided.environment.folder
             return " ".join(sorted(path.stem for path in Path(folder).glob("*.dist-info")))
 
 

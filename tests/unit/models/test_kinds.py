@@ -129,7 +129,7 @@ def test_mlflows_constraints_become_lines_of_its_requirements(tmp_path, more):
 
 def test_a_missing_module_is_explained_by_the_markers_that_excluded_packages(tmp_path):
     lock = 'a; python_version >= "4"\nb==1; python_version >= "4"\nb==2; python_version < "4"\nc; os_name == "nt"'
-    assert "exclude a on this worker" in reason(ModuleNotFoundError("a"), write(tmp_path, {"requirements.txt": lock}))
+    assert "exclude a on Python" in reason(ModuleNotFoundError("a"), write(tmp_path, {"requirements.txt": lock}))
 
 
 def test_only_a_bento_in_its_store_takes_models_from_outside_its_folder(tmp_path):

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from idunno.client.serving.signatures import deploy_notices
 from idunno.models.kinds import find_model
-from idunno.models.requirements import read_preferences, read_requirements
+from idunno.models.requirements import FIT, RELAX, read_preferences, read_requirements
 from tests.support.python_models import serve, write  # noqa: F401
 from tests.support.worker import zipped
 
@@ -82,15 +82,27 @@ def warnings(signature):
 @pytest.mark.parametrize(
     ("content", "release"),
     [
-        (saved_by("1.2.2"), "scikit-learn 1.2.2"),
         ('{"learner":{},"version":[1,7,6]}', "xgboost 1.7.6"),
         ("tree\nversion=v3\n", "lightgbm 3"),
         ("CBM1 Branch: tags/v1.2\n", "catboost 1.2"),
     ],
 )
-def test_another_release_behind_code_is_a_warning(tmp_path, serve, content, release):
+def test_another_release_for_a_librarys_own_file_is_a_warning(tmp_path, serve, content, release):
     (warning,) = warnings(serve(write(tmp_path / "m", {"model.py": CODE, "saved": content})).signature)
     assert release in warning
+
+
+@pytest.mark.parametrize(("mode", "is_checked"), [(FIT, False), (FIT, True), (RELAX, False)])
+def test_a_pickle_of_another_release_is_refused(tmp_path, serve, mode, is_checked):
+    folder = write(tmp_path / "m", {"model.py": CODE, "saved": saved_by("1.2.2"), "requirements.txt": mode})
+    with pytest.raises(ValueError, match=r"scikit-learn 1\.2\.2.*--relax --expect"):
+        serve(folder, is_checked=is_checked)
+
+
+def test_a_pickle_of_another_release_loads_if_it_is_relaxed_and_checked(tmp_path, serve):
+    folder = write(tmp_path / "m", {"model.py": CODE, "saved": saved_by("1.2.2"), "requirements.txt": RELAX})
+    (mismatch,) = serve(folder, is_checked=True).signature.mismatches
+    assert "1.2.2" in mismatch
 
 
 def test_the_same_release_is_no_warning_unless_the_worker_has_not_compared(tmp_path, serve):
@@ -101,6 +113,6 @@ def test_the_same_release_is_no_warning_unless_the_worker_has_not_compared(tmp_p
 
 
 def test_a_failed_load_names_the_saved_release(tmp_path, serve):
-    files = {"model.py": CODE.replace("read_bytes()", "read_text('ascii')"), "saved": saved_by("1.2.2")}
-    with pytest.raises(ValueError, match=r"UnicodeDecodeError.*scikit-learn 1\.2\.2"):
+    files = {"model.py": CODE.replace("read_bytes()", "read_text('ascii')"), "saved": "tree\nversion=v3\né"}
+    with pytest.raises(ValueError, match=r"UnicodeDecodeError.*lightgbm 3"):
         serve(write(tmp_path / "m", files))

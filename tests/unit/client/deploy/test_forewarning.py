@@ -146,6 +146,13 @@ async def test_a_container_is_offered_with_the_newer_python_that_a_pin_needs(beg
     assert commands(str(error)) == [flags]
 
 
+async def test_the_sandbox_is_offered_with_the_python_that_has_the_pins(begin):
+    deploy = await begin({}, python="3.13")
+    cause = Finding(Kind.FAILED_LOAD, "", "", Remedy(relax=True, python="3.12"))
+    deploy.hint.add_to(error := with_findings(ModelFailed("no wheel"), cause))
+    assert commands(str(error)) == ["--python 3.12"]
+
+
 @pytest.mark.parametrize(
     ("files", "options", "remedy"),
     [

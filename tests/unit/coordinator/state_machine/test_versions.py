@@ -46,9 +46,9 @@ def test_a_release_that_does_not_know_a_command_applies_nothing_of_it(command: c
 
 def test_a_newer_cluster_is_refused_from_its_first_entry_and_from_its_snapshot() -> None:
     world = World.newest()
-    with pytest.raises(Incompatible, match="machine version 11"):
-        ClusterStateMachine.restored(_read(snapshot_of(world.machine)), supports=10)
-    assert ClusterStateMachine.restored(_read(snapshot_of(world.machine)), supports=11).roster.machine_version == 11
+    with pytest.raises(Incompatible, match="machine version 12"):
+        ClusterStateMachine.restored(_read(snapshot_of(world.machine)), supports=11)
+    assert ClusterStateMachine.restored(_read(snapshot_of(world.machine)), supports=12).roster.machine_version == 12
     first = c.Entry(c.FORMAT, 0, "init", "node", "", msgspec.structs.replace(genesis(), machine_version=5))
     with pytest.raises(Incompatible):
         ClusterStateMachine(supports=4).apply(Index(1), c.encode_entry(first))

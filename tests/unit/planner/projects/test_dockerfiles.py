@@ -27,7 +27,6 @@ from idunno.planner.compat import causes_in
 from idunno.planner.dockerfiles.layers import LAYERS_MAX, data_layers
 from idunno.planner.dockerfiles.writing import WrittenDockerfile
 from idunno.planner.runs.options import ProjectOptions
-from idunno.worker.environments.pip_process import ONLY_WHEELS
 from tests.containers.engine import write_files
 from tests.unit.planner.projects.finding import PREDICT, Files, _in_a_project, contents, find  # noqa: F401
 from tests.unit.planner.projects.writing import (
@@ -350,10 +349,10 @@ def test_only_a_terminal_offers_the_command(
 ) -> None:
     def fail_in_the_sandbox(request: DeployRequest) -> None:
         if not request.project.container:
-            hint, error, hints = Hint(request), ModelFailed(ONLY_WHEELS), HINTS.get()
+            hint, error, hints = Hint(request), ModelFailed("only wheels for Python 3.14 are installed"), HINTS.get()
             assert hints is not None
             hints.append(hint)
-            hint.observed += causes_in(ONLY_WHEELS)
+            hint.observed += causes_in(str(error))
             hint.add_to(error)
             raise error
 

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 import idunno
 from idunno.models import model_toml
 from idunno.models.kinds import find_model
+from idunno.models.requirements import RELAX
 from idunno.runner.load import load_model
 from idunno.runtimes.sklearn.find import requirements
 from idunno.runtimes.tabular import boosters
@@ -312,7 +313,8 @@ def test_a_failure_names_the_saved_and_the_installed_release(tmp_path, serve):
     rows = np.random.default_rng(0).normal(size=(40, 2))
     model = lightgbm.LGBMRegressor(n_estimators=1, verbose=-1).fit(rows, rows[:, 0])
     model._n_classes = None  # as in LightGBM 3
-    served = serve(write(tmp_path / "given", {"m.pkl": pickle.dumps(model).replace(b"version=v4", b"version=v3")}))
+    files = {"m.pkl": pickle.dumps(model).replace(b"version=v4", b"version=v3"), "requirements.txt": RELAX}
+    served = serve(write(tmp_path / "given", files), is_checked=True)
     with pytest.raises(ValueError, match=f"every row fails.*lightgbm 3.*, but {lightgbm.__version__}") as caught:
         served(rows.tolist())
     assert "model.py" not in str(caught.value)

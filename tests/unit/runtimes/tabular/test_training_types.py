@@ -15,6 +15,7 @@ from idunno.gateway.inference.core.request import ModelRoute
 from idunno.gateway.protocols.oip.core.requests import Reader
 from idunno.ipc.inference import BodyRequest
 from idunno.models.signature import rules_of
+from idunno.runtimes.tabular.walk import Walk
 from tests.support.python_models import Process, serve, write  # noqa: F401
 from tests.support.samples.fitted_models import files_of
 
@@ -266,6 +267,18 @@ def test_a_global_setting_for_dataframes_is_restored(deploy):
         found = deploy(model)(table.to_csv(index=False), "csv")
         np.testing.assert_allclose([row["probabilities"] for row in found], expected, atol=1e-9)
     assert sklearn.get_config()["transform_output"] == "default"
+
+
+def test_names_that_a_step_has_made_up_for_an_array_do_not_show_that_it_got_a_frame():
+    from sklearn.impute import SimpleImputer
+    from sklearn.linear_model import LogisticRegression
+    from sklearn.pipeline import make_pipeline
+
+    table, target = tenths("float64")
+    pipeline = make_pipeline(SimpleImputer(), LogisticRegression()).fit(table, target > 60)
+    for prefix, had_frames in (("x", False), ("y", True)):
+        pipeline[1].feature_names_in_ = np.array([f"{prefix}{at}" for at in range(table.shape[1])], object)
+        assert Walk(pipeline).had_frames == had_frames
 
 
 def test_a_formula_gets_its_variables_by_name(deploy):
