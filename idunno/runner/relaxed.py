@@ -9,6 +9,7 @@ from idunno.base.text import some_of
 from idunno.models import requirements
 from idunno.models.hosted.link_advice import Advice
 from idunno.models.kinds.run_files import RunFiles
+from idunno.models.objects import PYTHON
 from idunno.models.requirements import BUILD, CONSTRAINT, FIT, NEVER, NO_DEPS, RELAX, WHEELS
 from idunno.models.requirements.install_options import Lock
 from idunno.models.requirements.lines import name_of
@@ -44,7 +45,7 @@ def changes(folder: Path) -> Iterator[str]:
     if absent := [wanted for wanted, installed in unmet.items() if not installed]:
         yield f"--relax has left out {', '.join(absent)}: no release has a wheel that fits"
     if unmet:
-        yield f"nothing is built: to keep a pin that only lacks a wheel, run {BUILD} with the workers' Python"
+        yield f"nothing is built: to keep a pin that only lacks a wheel, run {BUILD} with Python {PYTHON}"
 
 
 def hints(folder: Path, error: BaseException) -> Iterator[Advice]:

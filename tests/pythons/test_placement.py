@@ -40,6 +40,10 @@ def test_it_runs_only_where_its_python_is_and_restarts_without_an_index(tmp_path
         job = client.wait(client.infer("m", tmp_path / "rows.jsonl"))
         assert [row["output"] for row in client.results(job.job)] == ["11 b"]
 
+        (tmp_path / "train.py").write_text(f"open('trained.py', 'w').write({MODEL!r})")
+        client.train("trained", tmp_path / "train.py", python="3.11")
+        assert client.predict("trained", ["c"]).outputs == ["11 c"]
+
         shutil.rmtree(index)
         restart(cluster, "n4")
         assert client.predict("m", ["a"]).outputs == ["11 a"]

@@ -32,7 +32,6 @@ from idunno.features.training.api import (
 from idunno.features.training.core import Lines
 from idunno.models import requirements as requirements_txt
 from idunno.models.hosted.web import WEB
-from idunno.models.requirements.python_choice import CHOICE_SINCE
 from idunno.scheduler.api.calls import JOB_ID_CHARS
 
 if TYPE_CHECKING:
@@ -72,6 +71,7 @@ class Trainings(Base):
         >>> await cluster.train("iris", "train.py", requirements="needs.txt", data="iris.csv")
         """
         from idunno.models.kinds import FoundModel
+        from idunno.models.requirements.python_choice import CHOICE_SINCE
 
         deadline = self._deadline(TRANSFER_S)
         check_label("model", model)

@@ -44,9 +44,7 @@ POLL_S: Final = 0.05
 @repeated(
     "--option", "settings", callback=key_values, metavar="KEY=VALUE", help="A setting of its kind. May be repeated."
 )
-@click.option(
-    "--expect", type=LOCAL, multiple=True, metavar="FILE", help="Check it against this table, as deploy does."
-)
+@click.option("--expect", type=LOCAL, metavar="FILE", help="Check it against this table, as deploy does.")
 @project_options
 @param_option
 @offering_command(run_for_trial)
@@ -56,7 +54,7 @@ def try_(
     api: str,
     task: str,
     settings: dict[str, str],
-    expect: tuple[str, ...],
+    expect: str | None,
     params: dict[str, Any],
     arguments: tuple[str, ...] = (),
     **options: Unpack[ProjectFlags],
@@ -101,7 +99,7 @@ def try_(
             options=settings,
             arguments=arguments,
             device=device,
-            expect=list(expect) or None,
+            expect=expect,
             told=output.tell,
             **options,
         )

@@ -157,7 +157,7 @@ class Provider:
         choice = await on_disk(lambda: narrowed(order.python, wanted, order.wheels))
         if lists.decided:
             choice = PythonChoice((lists.decided[0].python,), lists.decided[0].why)
-        # A stored version that must change its Python, as for a GPU, keeps its releases.
+        # A stored version that must change its Python, such as one on a GPU, keeps its releases.
         earlier = lists.decided or ([] if order.python == order.requirements.python else lists.first)
         pins = [wheel.pin.partition("+")[0] for one in earlier[:1] for wheel in one.wheels]
         if not wanted.lines:

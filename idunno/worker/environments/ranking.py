@@ -35,7 +35,7 @@ def ranked(shortfalls: Mapping[str, Shortfall], *, may_move: bool) -> Ranking:
 
     def rank(python: str) -> tuple[object, ...]:
         own = shortfalls[python]
-        return is_fatal(python), len(own.missed), len(own.lacking), own.instead
+        return is_fatal(python), len(own.missed), len(own.lacking), own.instead.count(()), own.instead
 
     best, *others = sorted(shortfalls, key=rank)
     tried, left = next(iter(shortfalls.values())), shortfalls[best]

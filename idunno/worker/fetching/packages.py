@@ -20,7 +20,6 @@ from idunno.worker.environments.progress import Progress
 from idunno.worker.environments.provider import Order, Provider
 from idunno.worker.environments.wheel_lists import LocalLists
 from idunno.worker.hosting.model_code import Provided
-from idunno.worker.pythons.lent import is_onnx
 
 CACHE_BYTES_MAX: Final = 20 * 10**9
 """As a node's default."""
@@ -40,7 +39,7 @@ def project_environment(
         stored.python,
         {name: partial(_link, path) for name, path in wheels.items()},
         lambda name, pythons: LocalLists(provider.installed, cache / f"{digest}-{name}", pythons),
-        may_run_onnx=any(map(is_onnx, files)),
+        may_run_onnx=True,  # as a version with fetched files
         progress=progress,
     )
     return provider.held(order)

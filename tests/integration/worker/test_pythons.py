@@ -27,6 +27,7 @@ INDEX = """old 1.0 11
 old 2.0 11,12
 old 3.0 11,12,13,14,15
 new 1.0 15
+slow 2.0 12,13
 top 1.0 * old<3
 werkzeug 2.2.2 *
 django 4.2 *
@@ -73,6 +74,7 @@ async def chosen(node, *lines, more=()):
         ([FIT, "old", f"{PREFER}old==2.0"], "3.12 old==2.0", "old==2.0"),
         ([RELAX, "old==2.0", "unbuilt==1"], "3.12 old==2.0", "old==2.0"),
         ([RELAX, "old==0.5"], "3.11 old==1.0", "nearest"),
+        ([RELAX, "slow==1.0"], "3.13 slow==2.0", "nearest"),
         ([RELAX, "old", "unbuilt==1"], "3.14 old==3.0", "nodes"),
         (["marked", choice("3.11")], "3.11 marked==1.0 old==1.0", "given"),
         (["old", choice("3.11", "3.12", "3.13")], "3.13 old==3.0", "given"),

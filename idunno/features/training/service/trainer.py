@@ -163,8 +163,8 @@ class Trainer:
                 failure = error
             why = one_line(str(failure or ""), characters_max=1000)
             await self._records.keep_printed(training.training, self._output.whole())
-            tried = [*training.lacks_python, self._node.id]
-            if isinstance(failure, LacksPython) and not set(self._eligible()).issubset(tried):
+            if isinstance(failure, LacksPython) and self._node.id not in training.lacks_python:
+                tried = [*training.lacks_python, self._node.id]
                 await self._records.change(training, state="waiting", reason=why, lacks_python=tried)
             elif failure is None or isinstance(failure, FINAL):
                 state = "success" if failure is None else "failed"

@@ -6,6 +6,7 @@
 # Rule 2: a training whose worker is lost waits again. A worker that has failed gets GRACE_MS to
 #         come back, because a training may have run for days.
 # Rule 3: no worker claims a training whose deploy a stop would refuse.
+# Rule 4: a worker that lacks its Python comes last, and fails it if no other has claimed it.
 from __future__ import annotations
 
 import zlib
@@ -40,9 +41,14 @@ def free_workers(
 ) -> list[NodeId]:
     """Those that may take it now, in an order that differs for each attempt."""
     busy = {_host(node) for one in all_trainings if (node := worker_of(one, roster, now_ms)) is not None}
-    able = [node for node in eligible if node not in training.lacks_python] or eligible
-    nodes = [node.node for node in map(roster.node, able) if may_work(node, now_ms) and _host(node) not in busy]
-    return sorted(nodes, key=lambda node: (node == training.node, zlib.crc32(f"{training.training}{node}".encode())))
+    able = [node for node in map(roster.node, eligible) if may_work(node, now_ms)]
+    if any(_host(node) in busy for node in able if node.node not in training.lacks_python):  # it may have the Python
+        able = [node for node in able if node.node not in training.lacks_python]
+
+    def turn(node: NodeId) -> tuple[bool, bool, int]:
+        return node in training.lacks_python, node == training.node, zlib.crc32(f"{training.training}{node}".encode())
+
+    return sorted((node.node for node in able if _host(node) not in busy), key=turn)
 
 
 def _host(node: NodeRecord) -> str:

@@ -5,9 +5,10 @@ import pytest
 import requests
 
 import idunno
+from idunno.models.known.pythons import RANGE
 from tests.cluster.harness import Cluster, is_listening, until
 from tests.cluster.web.matrix.apps import APPS, FASTAPI, FLASK, QUEUED, RUN, main, script
-from tests.cluster.web.matrix.servers import PYTHON, ROWS, own_server, responses, write
+from tests.cluster.web.matrix.servers import ROWS, own_server, responses, write
 
 pytestmark = pytest.mark.cluster
 
@@ -50,10 +51,10 @@ def test_it_answers_as_under_its_own_command_or_the_difference_is_named(cluster,
 def test_another_python_is_named_and_so_is_a_version_that_answered_nothing(cluster, tmp_path):
     said, declared = [], {".python-version": "3.7.4\n"}
     cluster.client.deploy("old", write(script(FLASK, main(RUN), files=declared), tmp_path), told=said.append)
-    assert ["3.7" in line and PYTHON in line for line in said if line.startswith("warning:")] == [True]
+    assert ["3.7" in line and RANGE in line for line in said if line.startswith("warning:")] == [True]
     assert any("not tried" in line for line in said)
     assert "3.7" in cluster.command("models", "old")
-    with pytest.raises(idunno.ModelFailed, match=rf"Mapping.*3\.7.*{PYTHON}"):
+    with pytest.raises(idunno.ModelFailed, match=rf"Mapping.*3\.7.*{RANGE}"):
         cluster.client.deploy("old", write(script(FLASK, "from collections import Mapping"), tmp_path))
 
 
