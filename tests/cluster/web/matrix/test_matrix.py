@@ -54,7 +54,7 @@ def test_another_python_is_named_and_so_is_a_version_that_answered_nothing(clust
     assert ["3.7" in line and RANGE in line for line in said if line.startswith("warning:")] == [True]
     assert any("not tried" in line for line in said)
     assert "3.7" in cluster.command("models", "old")
-    with pytest.raises(idunno.ModelFailed, match=rf"Mapping.*3\.7.*{RANGE}"):
+    with pytest.raises(idunno.ModelFailed, match=rf"(?s)Mapping.*3\.7.*{RANGE}"):
         cluster.client.deploy("old", write(script(FLASK, "from collections import Mapping"), tmp_path))
 
 
