@@ -117,6 +117,8 @@ def test_a_cluster_on_3_11_is_upgraded_under_load_without_a_deploy(old_python, t
         cluster.old_command("deploy", "forest", str(tmp_path / "forest.pkl"), timeout_s=900)
         cluster.old_command("deploy", "numpy", old_numpy, timeout_s=900)
         cluster.old_command("deploy", "app", web, "--route", "/python", "--workers", "3", timeout_s=900)
+        cluster.old_command("config", "kept", "--volume", "data")
+        cluster.old_command("deploy", "kept", web, "--route", "/python", timeout_s=900)
         with idunno.connect(cluster.directory) as client:
             expected = {"forest": of_forest, "lambda": of_lambda, "numpy": [11, 11]}
             expected["app"] = client.predict("app", ROWS).outputs
@@ -140,6 +142,7 @@ def test_a_cluster_on_3_11_is_upgraded_under_load_without_a_deploy(old_python, t
                 check(is_healthy=True)
             cluster.command("upgrade")
         with idunno.connect(cluster.directory) as client:
+            assert client.predict("kept", ROWS).outputs == expected["app"]  # it pauses while its holder restarts
             assert {(one.version, one.python) for one in map(client.signature, expected)} == {(1, "3.11")}
             (tmp_path / "rows.csv").write_text("a,b,c,d\n" + "\n".join(",".join(map(str, row)) for row in ROWS))
             job = client.wait(client.infer("numpy", tmp_path / "rows.csv"))
