@@ -209,7 +209,8 @@ def test_the_library_keeps_the_size_of_batch_that_it_wins_without_a_look_at_the_
 
 
 def test_a_forest_with_threads_stays_compiled_so_that_its_bits_do_not_vary(start):
-    model, _ = make("RandomForestRegressor", n_jobs=2).fit(ROWS, ROWS[:, 0]), start(eager=True)
+    # scikit-learn's threads race for the warning filters. If a fit leaves none, every call warns.
+    model, _ = make("RandomForestRegressor").fit(ROWS, ROWS[:, 0]).set_params(n_jobs=2), start(eager=True)
     assert len({model.predict(ROWS).tobytes() for _ in range(100)}) == 1
     assert parts()["RandomForestRegressor.predict"].compiled_calls == 100
 
