@@ -85,6 +85,7 @@ async def chosen(node, *lines, more=()):
         ([choice("3.15")], "3.15", "given"),
     ],
 )
+@pytest.mark.sampled_in_ci
 async def test_the_nodes_python_is_taken_if_it_has_the_wheels_and_else_the_newest(node, lines, expected, cause):
     listed = await chosen(node, *lines)
     assert " ".join([listed.python, *(one.pin for one in listed.wheels)]) == expected
