@@ -16,7 +16,8 @@ import os, sqlite3, time
 from flask import Flask
 
 os.makedirs("data", exist_ok=True)
-db = sqlite3.connect("data/app.db", check_same_thread=False, isolation_level=None)
+# Since Python 3.12, threads that run one cached statement at once get each other's rows.
+db = sqlite3.connect("data/app.db", check_same_thread=False, isolation_level=None, cached_statements=0)
 db.execute("create table if not exists notes (path)")
 app = Flask(__name__)
 
