@@ -1,7 +1,7 @@
 # Reads the bodies of online requests.
 #
-# Rule 1: a body is read by the readers of jobs. Only JSON objects of plain values take a shorter
-#         way to the same arrays (records.py).
+# Rule 1: a body is read by the readers of jobs. Only small JSON lists, and objects of plain
+#         values, take a shorter way to the same arrays (records.py).
 # Rule 2: a file is never kept open beyond its response: the next one gets the same path.
 # Rule 3: a request's rows, error and note are those that it would get alone.
 from __future__ import annotations
@@ -67,8 +67,8 @@ class BodyReader:
                 groups = [plain.group.slice(*plain.spans[request])]
             else:
                 try:
-                    if reader and (frame := reader.frame(body, kind)):
-                        groups, note = [frame[0]], _note(frame[1], model.note([frame[0]], context))
+                    if reader and (alone := reader.alone(body, kind)):
+                        groups, note = [alone[0]], _note(alone[1], model.note([alone[0]], context))
                     else:
                         groups, errors, note = parse_body(body, kind, model, context, chosen, self._rows_max)
                         batch.row_errors.update(errors)

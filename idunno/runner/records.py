@@ -1,5 +1,5 @@
 # Converts JSON objects of plain values to a model's inputs: tensors for all requests of a batch
-# at once, or a DataFrame for each.
+# at once, or a DataFrame for each. It also converts lists without objects, which need no reader.
 #
 # Rule 1: the result is exactly that of the input readers (idunno/inputs). They get every other
 #         body, and report the errors.
@@ -22,12 +22,23 @@ import numpy as np
 
 from idunno.base.errors import IdunnoError
 from idunno.inputs.common.rows import Array, Budget, Chunk, Converted, Reader, Table
-from idunno.inputs.common.values import cast
+from idunno.inputs.common.values import as_read, cast
 from idunno.inputs.tables.frames import Frame
+from idunno.inputs.tables.objects import rows as rows_of_document
 from idunno.inputs.tables.schemas import to_array
 from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.ipc.inference import ROWS_MAX
-from idunno.models.signature import IMAGE, TEXT, Column, Signature, TensorSpec, row_size, takes_frame, takes_raw
+from idunno.models.signature import (
+    IMAGE,
+    TEXT,
+    Column,
+    Signature,
+    TensorSpec,
+    row_size,
+    takes_files,
+    takes_frame,
+    takes_raw,
+)
 
 BYTES_MAX: Final = 100 * 1024
 """Beside the values of a larger body, opening a reader costs nothing."""
@@ -46,6 +57,7 @@ _COLUMN_TYPES: Final = {
 _EXACT_MAX: Final = 2**53
 """Above it, an integer may be rounded differently on its way through float64."""
 _begins_with_object: Final = re.compile(rb"\s*+\[?\s*+\{").match
+_begins_with_list: Final = re.compile(rb"\s*+\[(?!\s*+\{)").match
 _decode: Final = msgspec.json.Decoder().decode
 
 Cells: TypeAlias = Sequence[Any]
@@ -98,10 +110,27 @@ class RecordReader:
                 return None
         return found
 
-    def frame(self, body: memoryview, kind: str) -> tuple[Group, str] | None:
-        """For a model that takes a DataFrame, with the reader's note. None: a column's type is
-        declared, or is not that of each of its values."""
-        found = self._read(body, kind) if takes_frame(self.signature) and not self.signature.schema else None
+    def alone(self, body: memoryview, kind: str) -> tuple[Group, str] | None:
+        """The rows of a request that is not converted with others, and the reader's note."""
+        if takes_frame(self.signature):
+            return self._frame(body, kind)
+        group = None if takes_files(self.signature) else self._list(body, kind)
+        return group and (group, "")
+
+    def _list(self, body: memoryview, kind: str) -> Group | None:
+        """None: the list holds an object or an invalid row, or its rows differ in shape."""
+        value = _decoded(body, kind) if _begins_with_list(body) else None
+        if not value or dict in map(type, value):
+            return None
+        found = rows_of_document(value, as_read(self.signature))
+        if len(found) > ROWS_MAX:
+            return None
+        groups, bad = feeds(Chunk(range(len(found)), found), self.signature)
+        return groups[0] if len(groups) == 1 and not bad else None
+
+    def _frame(self, body: memoryview, kind: str) -> tuple[Group, str] | None:
+        """None: a column's type is declared, or is not that of each of its values."""
+        found = None if self.signature.schema else self._read(body, kind)
         if found is None:
             return None
         columns: dict[str | int, Any] = {}
@@ -148,14 +177,9 @@ class RecordReader:
 
     def _read(self, body: memoryview, kind: str) -> Records | None:
         """None: the body is not one object of plain values, or a list of them with equal keys."""
-        if kind not in ("", "json") or len(body) > BYTES_MAX or not _begins_with_object(body):
-            return None
-        try:
-            value = _decode(body)
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-            return None
+        value = _decoded(body, kind) if _begins_with_object(body) else None
         objects = value if type(value) is list else [value]
-        if len(objects) > ROWS_MAX or (kind and b"\n" in bytes(body).strip()):  # it may pass for damaged JSON Lines
+        if value is None or len(objects) > ROWS_MAX:
             return None
         keys = tuple(objects[0])
         for one in objects:
@@ -207,6 +231,18 @@ class RecordReader:
         if set(map(type, positions)) != {int}:
             return None
         return Records([positions], note, tuple(row) if isinstance(row, dict) else ())
+
+
+def _decoded(body: memoryview, kind: str) -> Any:
+    """The value of a small JSON document. None: the readers must look at it."""
+    if kind not in ("", "json") or len(body) > BYTES_MAX:
+        return None
+    if kind and b"\n" in bytes(body).strip():  # it may pass for damaged JSON Lines
+        return None
+    try:
+        return _decode(body)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        return None
 
 
 def _holds_columns(spec: TensorSpec) -> bool:

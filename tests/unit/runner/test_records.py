@@ -1,4 +1,4 @@
-# JSON objects that take the short way become what the readers of jobs make of each request alone.
+# JSON bodies that take the short way become what the readers of jobs make of each request alone.
 from __future__ import annotations
 
 import json
@@ -12,9 +12,10 @@ from hypothesis import strategies as st
 
 from idunno.inputs import formats
 from idunno.inputs.tensors.feeds import Group
-from idunno.ipc.inference import BodyRequest
+from idunno.ipc.inference import ROWS_MAX, BodyRequest
 from idunno.models.options import NO_OPTIONS
 from idunno.models.signature import Signature, TensorSpec
+from idunno.runner import records
 from idunno.runner.batching.request_batch import Batch
 from idunno.runner.bodies import BodyReader
 from idunno.runner.interface.model import CallContext
@@ -108,9 +109,37 @@ def test_records_are_read_as_jobs_read_them(
 ) -> None:
     model = model_of(inputs, merged=merged)
     values = [values[0], *values] if len(values) > 1 else values  # so that the others meet a typed decoder
-    with patch.object(RecordReader, "_read", return_value=None):
+    with patch.object(records, "_decoded", return_value=None):
         expected = read(model, values, kind, indent)
     assert described(read(model, values, kind, indent)) == described(expected)
+
+
+ANY_WIDTH = (TensorSpec("input", "float64", (None, None), 0),)
+CELLS = st.one_of(NUMBERS, NUMBERS, WORDS, ODD)
+ROWS = st.lists(NUMBERS, min_size=2, max_size=2) | st.lists(CELLS, max_size=3)
+
+
+@given(
+    st.lists(ROWS | st.lists(ROWS, max_size=3), min_size=1, max_size=3),
+    st.sampled_from([*INPUTS, ANY_WIDTH, (column("value", "json"),), (column("file", "bytes", meaning="file"),)]),
+    st.sampled_from(["", "json"]),
+    st.sampled_from([None, 0]),
+)
+@settings(max_examples=examples(150), deadline=None)
+@example([[[1, 2], [3]], [[1, 2], ["x", 2]], [], [[1, 2], {"a": 1}]], ANY_WIDTH, "", None)
+@example([[[1, 2]] * (ROWS_MAX + 1)], ANY_WIDTH, "", None)
+@pytest.mark.slow
+def test_lists_are_read_as_jobs_read_them(values, inputs, kind, indent):
+    model = model_of(inputs)
+    with patch.object(records, "_decoded", return_value=None):
+        expected = read(model, values, kind, indent)
+    assert described(read(model, values, kind, indent)) == described(expected)
+
+
+def test_a_list_opens_no_reader():
+    with patch.object(formats, "open_source") as opened:
+        ((group, _),) = read(model_of(ANY_WIDTH), [[[1, 2]], [[3, 4], [5, 6]]]).groups
+    assert (group.rows["input"].tolist(), opened.call_count) == ([[1, 2], [3, 4], [5, 6]], 0)
 
 
 @pytest.mark.parametrize("inputs", [*INPUTS[:2], *INPUTS[-2:]])

@@ -13,7 +13,7 @@ from idunno.inputs.tensors.feeds import Group
 from idunno.ipc.inference import BodyRequest, RowsRequest
 from idunno.models.options import NO_OPTIONS
 from idunno.models.signature import Signature, TensorSpec, rules_of
-from idunno.runner import bodies
+from idunno.runner import records
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.batching.request_batch import Batch
 from idunno.runner.bodies import BodyReader
@@ -66,8 +66,8 @@ def test_a_file_whose_reader_is_not_installed_is_refused_for_good(monkeypatch: p
 
 
 def test_a_mistake_in_a_reader_refuses_one_request_only(monkeypatch: pytest.MonkeyPatch) -> None:
-    real = bodies.feeds
-    monkeypatch.setattr(bodies, "feeds", lambda chunk, model: real(chunk, model) if chunk.rows[0][0] else 1 / 0)
+    real = records.feeds
+    monkeypatch.setattr(records, "feeds", lambda chunk, model: real(chunk, model) if chunk.rows[0][0] else 1 / 0)
     batch = read(memoryview(b"[0,2,3,4][1,2,3,4]"), "", [9, 9])
     assert batch.rows == [0, 1]
     assert "ZeroDivisionError in test_requests.py" in str(batch.errors[0])
