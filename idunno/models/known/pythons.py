@@ -12,6 +12,7 @@ from idunno.base.version import NODE_PYTHON
 SUPPORTED: Final = ("3.11", "3.12", "3.13", "3.14", "3.15")
 """Those on which a model's process runs."""
 RANGE: Final = f"{SUPPORTED[0]} to {SUPPORTED[-1]}"
+_LATEST_PATCH: Final = ".99"
 _QUOTED: Final = r"""\s*=\s*["']([^"'\n]+)["']"""
 PATTERNS: Final = {
     ".python-version": r"^(?:c?python[-@]?)?(\d\.\d+)",
@@ -53,6 +54,15 @@ def unmet(declared: Mapping[str, str]) -> list[str]:
     shown = [wanted for wanted in others.values() if wanted in exact or not any(allows(wanted, one) for one in exact)]
     versions = " and ".join(dict.fromkeys(shown))
     return [f"{', '.join(others)}: the project declares Python {versions}, but the sandbox has Python {RANGE}"]
+
+
+def latest_release(version: str) -> str:
+    """Stands for the latest patch release of a Python that is not at hand, for markers."""
+    return version + _LATEST_PATCH
+
+
+def release_name(release: str) -> str:
+    return release.removesuffix(_LATEST_PATCH)
 
 
 def in_order(pythons: Iterable[str]) -> tuple[str, ...]:

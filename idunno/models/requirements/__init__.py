@@ -15,6 +15,7 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.findings import Gain, Refusal
+from idunno.models.known.pythons import latest_release
 
 NAME: Final = "requirements.txt"
 WHEELS: Final = "wheels/"
@@ -108,7 +109,7 @@ def applying(lines: Sequence[str], mode: str = "", python: str = "") -> list[str
     apply if the file excludes this one."""
     if mode == RELAX and excludes_python(lines, python):
         own = int((python or platform.python_version()).split(".")[1])
-        nearest = (f"3.{minor}.99" for minor in sorted(range(6, 20), key=lambda one: abs(one - own)))
+        nearest = (latest_release(f"3.{minor}") for minor in sorted(range(6, 20), key=lambda one: abs(one - own)))
         python = next((one for one in nearest if not excludes_python(lines, one)), python)
     return [line for line in lines if applies(line, python)]
 

@@ -10,7 +10,7 @@ import msgspec
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
-from idunno.models.known.pythons import allows
+from idunno.models.known.pythons import allows, release_name
 from idunno.models.requirements import NAME, applies, directives
 
 OPTIONS_SINCE: Final = 9
@@ -33,7 +33,7 @@ class Lock(msgspec.Struct, frozen=True, omit_defaults=True):
         """Why the lock is not made for this platform or Python; "" if it is. `python`: as in
         `applies`."""
         python = python or platform.python_version()
-        here = f"but the model has Python {python.removesuffix('.99')}"
+        here = f"but the model has Python {release_name(python)}"
         # All patch releases have the same wheels, so a lock's hashes hold for them.
         admits = _admits_release if self.is_strict else allows
         if self.pythons and not any(admits(one, python) for one in self.pythons):

@@ -9,7 +9,7 @@ from typing import Final
 from idunno.base.errors import ModelFailed
 from idunno.base.text import one_line, some_of
 from idunno.base.version import NODE_PYTHON
-from idunno.models.known.pythons import in_order
+from idunno.models.known.pythons import in_order, latest_release
 from idunno.models.requirements import excludes_python
 from idunno.models.requirements.lines import name_of
 from idunno.models.requirements.python_choice import PythonChoice
@@ -27,8 +27,10 @@ def narrowed(choice: PythonChoice, wanted: Wanted, wheels: Collection[str]) -> P
     preference. A limit that would leave none does not count."""
     lock = wanted.options.lock
     limits: dict[str, Callable[[str], bool]] = {
-        f"{lock.name if lock else ''} is for it": lambda one: not (lock and lock.mismatch(f"{one}.99")),
-        "the markers of its requirements are for it": lambda one: not excludes_python(wanted.lines, f"{one}.99"),
+        f"{lock.name if lock else ''} is for it": lambda one: not (lock and lock.mismatch(latest_release(one))),
+        "the markers of its requirements are for it": lambda one: (
+            not excludes_python(wanted.lines, latest_release(one))
+        ),
         "its own wheels are for it": lambda one: all(_has_one_for(files, one) for files in _by_package(wheels)),
     }
     allowed, why = in_order(choice.allowed), choice.why

@@ -23,7 +23,7 @@ from packaging.version import InvalidVersion, Version
 from idunno.base.text import some_of
 from idunno.models.findings import Gain
 from idunno.models.hosted.link_advice import Advice
-from idunno.models.known.pythons import SUPPORTED, in_order
+from idunno.models.known.pythons import SUPPORTED, in_order, latest_release
 from idunno.models.requirements import BUILD, CONSTRAINT, RELAX
 from idunno.models.requirements.indexes import is_cuda
 from idunno.models.requirements.lines import name_of
@@ -57,7 +57,7 @@ def install(wanted: Wanted) -> None:
                 candidates(name)  # so that pip reads its pages
                 return dict.fromkeys(files.releases(name, python), False)
 
-            return Shortfall.of(Fitting(replace(wanted, python=f"{python}.99"), releases))
+            return Shortfall.of(Fitting(replace(wanted, python=latest_release(python)), releases))
 
         if wanted.others and Shortfall.of(fitting):
             shortfalls = {python: shortfall(python) for python in (wanted.version, *wanted.others)}

@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager
 from typing import Final
 
 from idunno.base.errors import ModelFailed
-from idunno.models.known.pythons import SUPPORTED
+from idunno.models.known.pythons import SUPPORTED, latest_release
 from idunno.sandbox.host.environment import OWN_INTERPRETER, Interpreter
 from idunno.worker.hosting.model_code import LacksPython
 from idunno.worker.pythons import uv_commands
@@ -24,7 +24,6 @@ from idunno.worker.storage.stored_files import on_disk
 log = logging.getLogger("idunno.worker")
 
 FAILURE_KEPT_S: Final = 30.0
-LATEST_PATCH: Final = 99
 
 
 class Interpreters:
@@ -40,7 +39,7 @@ class Interpreters:
         """The release that this worker has, or one after all that it could download."""
         async with self._locks[version]:
             found = await self._present(version)
-        return f"{version}.{LATEST_PATCH}" if found is None else found.release
+        return latest_release(version) if found is None else found.release
 
     @asynccontextmanager
     async def held(self, version: str, begin: Callable[[str], None]) -> AsyncIterator[Interpreter]:

@@ -33,6 +33,6 @@ def _from_the_index(found: FoundModel) -> list[str]:
     name and its versions."""
     wheels = [one.name.rpartition("/")[2] for one in found.files if one.name.endswith(".whl")]
     own = {name_of(wheel.partition("-")[0]) for wheel in wheels}
-    python = f"{pythons.SUPPORTED[0]}.99"
+    python = pythons.latest_release(pythons.SUPPORTED[0])
     lines = [split_hashes(line)[0] for line in found.run_files.requirements.lines if applies(line, python)]
     return [re.sub(r"\[.*?\]|;.*|\s", "", line) for line in lines if name_of(line) not in own]
