@@ -65,7 +65,7 @@ class Provider:
     uv."""
 
     def __init__(self, sandboxes: Sandboxes, folder: Path, limits: Limits, variables: Mapping[str, str]) -> None:
-        self._sandboxes, self._limits, self._bytecode = sandboxes, limits, folder / FOLDER / "bytecode"
+        self._sandboxes, self._limits = sandboxes, limits
         self.installed = Installed(folder / FOLDER, limits.disk_bytes)
         self._interpreters = Interpreters(self.installed, variables)
         self._resolver = Resolver(sandboxes, limits, variables)
@@ -102,7 +102,7 @@ class Provider:
         environment = Environment(str(self.installed.environment(own.packages)))
         if interpreter != OWN_INTERPRETER:
             lent = str(self.installed.environment((await self._hold_lent(stack, order, own)).packages))
-            environment = Environment(environment.folder, interpreter, lent, str(self._bytecode))
+            environment = Environment(environment.folder, interpreter, lent, str(self.installed.bytecode))
         return Provided(environment, own.why)
 
     async def _hold_lent(self, stack: AsyncExitStack, order: Order, own: WheelList) -> WheelList:

@@ -8,6 +8,8 @@
 #         is held stays.
 # Rule 4: an environment that is not held also goes once the file store has dropped one of its
 #         wheels, which it does when no version needs them. An interpreter is not in that store.
+# Rule 5: bytecode/ has idunno's own code, compiled for other Pythons. Only that of this
+#         installation is kept, so that upgrades do not add up.
 from __future__ import annotations
 
 import asyncio
@@ -46,6 +48,7 @@ class Installed:
 
     def __init__(self, folder: Path, bytes_max: int) -> None:
         self._packages, self._sets, self._work = folder / "packages", folder / "sets", folder / "work"
+        self.bytecode = folder / "bytecode" / hashlib.sha256(os.fsencode(__file__)).hexdigest()[:16]
         self._bytes_max = bytes_max
         self._held: list[Sequence[str]] = []
         self._temp_in_use: set[str] = set()
@@ -109,7 +112,7 @@ class Installed:
         await on_disk(lambda: _commit(self.environment(packages), sizes))
 
     async def tidy(self, new_sizes: dict[str, int] | None = None, *, stored: Set[str] | None = None) -> int:
-        """Remove what rules 2 to 4 do not keep, leaving room for the packages in `new_sizes`.
+        """Remove what rules 2 to 5 do not keep, leaving room for the packages in `new_sizes`.
         `stored`: the hashes of the wheels in the store, if known. Returns the bytes that remain."""
         async with self._lock:
             held = list(self._held)
@@ -140,7 +143,12 @@ class Installed:
             else:
                 file.unlink()
         needed = {*sizes, *(name for packages in held for name in packages)}
-        for folder, names in ((self._sets, kept), (self._packages, needed), (self._work, self._temp_in_use)):
+        for folder, names in (
+            (self._sets, kept),
+            (self._packages, needed),
+            (self._work, self._temp_in_use),
+            (self.bytecode.parent, {self.bytecode.name}),
+        ):
             for path in folder.glob("*"):
                 if path.stem not in names:
                     folders.remove(str(path))

@@ -238,6 +238,14 @@ async def test_packages_are_shared_and_the_longest_unused_environment_goes_first
     assert [await disk.has_package(one) for one in (a, b, d)] == [False, False, True]
 
 
+async def test_only_the_bytecode_of_this_installation_is_kept(tmp_path):
+    disk = Installed(tmp_path, 10**9)
+    for folder in (disk.bytecode, disk.bytecode.with_name("earlier")):
+        (folder / "idunno").mkdir(parents=True)
+    await Installed(tmp_path, 10**9).tidy()
+    assert list(disk.bytecode.parent.glob("*/idunno")) == [disk.bytecode / "idunno"]
+
+
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
 def test_requirements_are_read_as_people_save_them(encoding):
     text = (
