@@ -26,15 +26,14 @@ import random
 from collections import deque
 from collections.abc import Callable, Container, Sequence
 from itertools import takewhile
-from typing import Final, Protocol
+from typing import Final
 
 import msgspec
 
-from idunno.base.disk import Buffer, Disk
-from idunno.base.errors import Exhausted, IdunnoError, InternalError, NotReady, StaleTerm
+from idunno.base.disk import Disk
+from idunno.base.errors import IdunnoError, NotReady, StaleTerm
 from idunno.base.ids import NodeId, Term
-from idunno.base.tasks import Tasks, abandon, begin, end, is_set_within
-from idunno.base.text import one_line
+from idunno.base.tasks import Tasks, abandon, begin
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.ipc.start_slots import WaitForIdle, no_wait
 from idunno.models.hosted.devices import Gpu
@@ -44,7 +43,6 @@ from idunno.scheduler.core.common.messages import (
     DEMAND,
     MODEL_FILES,
     POLL,
-    WORKER_REPORT,
     AskFiles,
     Assignment,
     Demand,
@@ -52,11 +50,8 @@ from idunno.scheduler.core.common.messages import (
     Lease,
     Poll,
     PollResponse,
-    WorkerReport,
 )
 from idunno.sdfs.client.file_client import FileClient
-from idunno.wire.attempts import PAUSE_MIN_S, Attempts, pause_s
-from idunno.wire.calls import Method
 from idunno.worker.closing import cancel_tasks, close_host
 from idunno.worker.core.cores import Cores
 from idunno.worker.core.idle_models import IdleModels
@@ -76,7 +71,9 @@ from idunno.worker.hosting.restarts import SettingsSource
 from idunno.worker.hosting.runner import RunnerFactory
 from idunno.worker.hosting.unloader import Unloader
 from idunno.worker.hosting.warm_runners import WarmRunners
+from idunno.worker.model_reports import ModelReports
 from idunno.worker.processes.sleep import SleepWatch
+from idunno.worker.scheduler_calls import CallScheduler, Retries
 from idunno.worker.storage.cache import BYTES_MAX, Cache
 from idunno.worker.storage.quick_loads import QuickLoads
 from idunno.worker.storage.scratch import Scratch
@@ -94,7 +91,6 @@ BUSY_POLL_S: Final = 2.0
 """POLL_S while the worker has tasks, so that the scheduler can detect stragglers."""
 POLL_MARGIN_S: Final = 5.0
 """Extra time for the response to a poll to arrive."""
-REPORT_S: Final = 10.0
 DEMAND_S: Final = 2.0
 """Timeout for sending demand statistics: older ones are useless."""
 LAST_POLL_S: Final = 1.0
@@ -103,29 +99,14 @@ out a little later."""
 BACKOFF_S: Final = 10.0
 """How long a worker takes no tasks after a local failure: long enough for other workers to get a
 task's remaining attempts, short enough for a user who has just freed space."""
-RETRY_MAX_S: Final = 2.0
-NEW_LEADER_S: Final = 1.0
-"""A new leader refuses calls until its first entry is applied. For this long, retry pauses stay
-short, however many attempts failed during the election."""
 FILE_LISTS_MAX: Final = 4
 """Concurrent requests for a model's file list: a response may be 1 MiB, and the scheduler has many
 workers."""
-REPORTS_MAX: Final = 64
-"""Concurrent reports of models: a connection takes only 1,024 calls, and tasks need it too."""
 SPACING_S: Final = 0.01
 """The least time between two polls about changed models, for each full hundred of models."""
 TEMPORARY: Final = "tmp"
 UNLIMITED: Final = 1 << 62
 """The memory limit in bytes when none is configured."""
-
-
-class CallScheduler(Protocol):
-    async def __call__[Q: msgspec.Struct, A: msgspec.Struct](
-        self, method: Method[Q, A], request: Q, body: Buffer = b"", *, timeout_s: float
-    ) -> A:
-        """Call the current leader. Raises Unavailable or NotLeader when there is none, and what the
-        handler raised."""
-        ...
 
 
 class WorkerConfig(msgspec.Struct, frozen=True, kw_only=True):
@@ -172,7 +153,8 @@ class Agent:
         wait_for_idle: WaitForIdle = no_wait,
     ) -> None:
         self._settings = settings or SettingsSource()
-        self._me, self._boot, self._call, self._disk, self._rng = me, boot, call_scheduler, disk, rng
+        self._me, self._boot, self._call, self._disk = me, boot, call_scheduler, disk
+        self._retries = Retries(call_scheduler, rng)
         self._config, self._prepare_replay = config or WorkerConfig(), prepare_replay
         self._files, self.code, self._mismatched = files, code or ModelCode(), mismatched
         self._cache = Cache(disk, files, bytes_max=self._config.cache_bytes)
@@ -200,7 +182,7 @@ class Agent:
             directors=Directors(spawn, self._config.slots),
             runs=runs,
             host=lambda key: self._hosts.get(key),
-            call_with_retries=self.call_with_retries,
+            call_with_retries=self._retries.call,
             on_computed=self._on_slot_freed,
             back_off=self._back_off,
         )
@@ -211,15 +193,13 @@ class Agent:
         self._unloader = Unloader(self._hosts, self.loader, self._warm_runners, may_end)
         self._demand = DemandSender(lambda demands: self._call(DEMAND, Demands(me, demands), timeout_s=DEMAND_S))
         self._file_lists = asyncio.Semaphore(FILE_LISTS_MAX)
-        self._reporting = asyncio.Semaphore(REPORTS_MAX)
         self._models_changed, self._spaced_until_s = False, 0.0
         self._running: dict[tuple[str, int], Task] = {}
         self._history: deque[TaskTimes] = deque(maxlen=TASKS_KEPT)
         self._offer = Offer(self._running.values(), self._hosts, slots=self._config.slots, threads=self._config.threads)
-        self._reports: dict[tuple[str, int], asyncio.Task[None]] = {}
+        self._reports = ModelReports(me, self._retries, self._drop_failed)
         self._closing: set[asyncio.Task[None]] = set()
         self._term, self._assignments_mark = Term(0), 0
-        self._leader_changed, self._leader_since_s = asyncio.Event(), -math.inf
         self._poll_again = asyncio.Event()
         self.loader.on_sleeper_changed = self._poll_again.set
         self._resume_timer: asyncio.TimerHandle | None = None  # set while rule 4 holds
@@ -248,7 +228,7 @@ class Agent:
             self._resume_timer.cancel()
         await asyncio.gather(self.background.end(), self._unloader.close(), self._close_hosts(grace_s))
         await self._demand.close()
-        await end(*self._reports.values())
+        await self._reports.close()
         if self._closing:
             await asyncio.wait(self._closing)
         await self.context.directors.stop()
@@ -278,8 +258,7 @@ class Agent:
 
     def leader_changed(self) -> None:
         """There is a new leader, so calls in backoff are retried at once."""
-        self._leader_changed.set()
-        self._leader_changed, self._leader_since_s = asyncio.Event(), asyncio.get_running_loop().time()
+        self._retries.leader_changed()
         self._poll_again.set()
 
     def set_gpus(self, gpus: tuple[Gpu, ...]) -> None:
@@ -336,7 +315,7 @@ class Agent:
                     self._apply(response)
             except IdunnoError as error:
                 log.debug("poll failed", extra={"error": str(error)})
-                await self._pause(pause_s(tries, rng=self._rng, longest_s=RETRY_MAX_S))
+                await self._retries.back_off(tries)
                 tries += 1
                 continue
             tries = 0
@@ -514,7 +493,7 @@ class Agent:
             return assignment.files
         async with self._file_lists:
             request = AskFiles(self._me, assignment.model, assignment.version)
-            return (await self.call_with_retries(MODEL_FILES, request)).files
+            return (await self._retries.call(MODEL_FILES, request)).files
 
     def _on_host_change(self, host: ModelHost) -> None:
         if self._hosts.get(host.key) is host:
@@ -537,76 +516,14 @@ class Agent:
         task.add_done_callback(self._closing.discard)
 
     def _report(self, host: ModelHost) -> None:
-        if not (host.is_serving or host.state == "failed") or self._stopping:
-            return
-        error = one_line(host.error or "no reason given", characters_max=1000) if host.state == "failed" else ""
-        old = self._reports.pop(host.key, None)
-        if old is not None:
-            old.cancel()
-        task = begin(self._send_report(host, error), f"report of model {host.assignment.model}")
-        self._reports[host.key] = task
-        task.add_done_callback(lambda task: self._on_report_done(host.key, task))
+        if not self._stopping:
+            self._reports.submit(host)
 
-    async def _send_report(self, host: ModelHost, error: str) -> None:
-        model, version = host.key
-        setup = host.setup
-        report = WorkerReport(
-            self._me,
-            model,
-            version,
-            error,
-            setup.displaced_ms,
-            host.error_is_final,
-            setup.replay,
-            host.error_recurs,
-            host.lacks_python,
-        )
-        try:
-            async with self._reporting:
-                await self.call_with_retries(WORKER_REPORT, report)
-        except IdunnoError as refusal:
-            log.info("model report rejected", extra={"model": model, "error": str(refusal)})
-            return
-        if error and self._hosts.get(host.key) is host:
+    def _drop_failed(self, host: ModelHost) -> None:
+        if self._hosts.get(host.key) is host:
             # The scheduler may assign the model here again at once, if no other worker is left. So
             # ask again which models to hold.
             del self._hosts[host.key]
             self._close_host(host)
             self._assignments_mark = 0
             self._poll_again.set()
-
-    def _on_report_done(self, key: tuple[str, int], task: asyncio.Task[None]) -> None:
-        if self._reports.get(key) is task:
-            del self._reports[key]
-
-    # -- calls to the scheduler --------------------------------------------------------------------
-
-    async def call_with_retries[Q: msgspec.Struct, A: msgspec.Struct](
-        self, method: Method[Q, A], request: Q, body: Buffer = b""
-    ) -> A:
-        """Repeat a call until it gets a response, across leader changes.
-
-        The request must be idempotent. Raises only errors that a retry cannot fix.
-        """
-        # The request is idempotent, so a refusal holds for all attempts: hence `changes=False`.
-        attempts = Attempts(
-            method.name, lambda: math.inf, changes=False, rng=self._rng, pause=self._pause, pause_max_s=RETRY_MAX_S
-        )
-        async for _ in attempts:
-            try:
-                return await self._call(method, request, body, timeout_s=REPORT_S)
-            except IdunnoError as error:
-                # These failures may be transient: no leader, the call may or may not have taken
-                # effect, or something is full or not ready yet.
-                passes = error.retryable or error.may_have_happened or isinstance(error, (NotReady, Exhausted))
-                attempts.failed(error, passes=passes)
-                if isinstance(error, InternalError):
-                    fields = {"method": method.name, "error": str(error)}
-                    log.warning("scheduler failed to handle a report", extra=fields)
-        raise attempts.late()
-
-    async def _pause(self, seconds: float) -> None:
-        """Wait `seconds`, or until there is a new leader."""
-        if asyncio.get_running_loop().time() < self._leader_since_s + NEW_LEADER_S:
-            seconds = min(seconds, 2 * PAUSE_MIN_S)
-        await is_set_within(self._leader_changed, seconds)

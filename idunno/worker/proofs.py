@@ -29,12 +29,13 @@ from idunno.models.timeouts import LOAD_S
 from idunno.scheduler.core.placement.assignments import assignment_of
 from idunno.scheduler.state.unconfined import is_trusted, runs_code
 from idunno.wire.calls import Actor, Role
-from idunno.worker.agent import REPORT_S, Agent
+from idunno.worker.agent import Agent
 from idunno.worker.core.model_memory import Key
 from idunno.worker.health.first_calls import FirstCalls, RecordsOf
 from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.loads import SetupFailure
 from idunno.worker.hosting.model_code import LacksPython
+from idunno.worker.scheduler_calls import REPORT_S
 from idunno.worker.trial_host import TrialHost
 
 CHECK_S: Final = 0.25  # while a user or an upgrade waits for the outcome

@@ -24,7 +24,7 @@ from idunno.scheduler.core.common.messages import (
     PlanDone,
     WorkerReport,
 )
-from idunno.worker import agent
+from idunno.worker import agent, scheduler_calls
 from idunno.worker.child.factory import ChildFactory
 from idunno.worker.hosting import process_queue, recovery
 from idunno.worker.hosting.model_code import Unresolvable
@@ -338,8 +338,8 @@ async def test_a_result_is_reported_until_a_leader_takes_it_and_never_computed_t
 async def test_a_new_leader_that_has_not_begun_is_asked_again_soon_after_a_long_election(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(agent, "pause_s", lambda *_, **__: 3600.0)
-    monkeypatch.setattr(agent, "NEW_LEADER_S", 3600.0)
+    monkeypatch.setattr(scheduler_calls, "pause_s", lambda *_, **__: 3600.0)
+    monkeypatch.setattr(scheduler_calls, "NEW_LEADER_S", 3600.0)
     async with world(tmp_path) as w:
         w.scheduler.poll_refusals = [NotLeader("its first entry is not applied")] * 2
         w.agent.leader_changed()

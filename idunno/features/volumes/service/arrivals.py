@@ -13,7 +13,8 @@ from idunno.features.volumes.core.moves import versions_using
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.core.placement.assignments import assignment_of
 from idunno.wire.calls import Actor, Role
-from idunno.worker.agent import REPORT_S, Agent
+from idunno.worker.agent import Agent
+from idunno.worker.scheduler_calls import REPORT_S
 from idunno.worker.trial_host import TrialHost
 
 log = logging.getLogger("idunno.volumes")
