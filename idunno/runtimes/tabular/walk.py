@@ -117,7 +117,9 @@ class Walk:
         if booster is not None:
             return bool(booster.categories or booster.doubt)
         names = self._shape(step)[0]
-        return names != [f"x{at}" for at in range(len(names))]  # feature-engine makes these up for an array
+        if library_of(steps_of(step)[0]) == "feature_engine":  # it gives these names to the columns of an array
+            return names != [f"x{at}" for at in range(len(names))]
+        return bool(names)
 
     def _has_open(self, columns: Columns) -> bool:
         """Whether some are inputs that no step has taken as numbers yet."""

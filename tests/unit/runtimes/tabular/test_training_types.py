@@ -15,7 +15,6 @@ from idunno.gateway.inference.core.request import ModelRoute
 from idunno.gateway.protocols.oip.core.requests import Reader
 from idunno.ipc.inference import BodyRequest
 from idunno.models.signature import rules_of
-from idunno.runtimes.tabular.walk import Walk
 from tests.support.python_models import Process, serve, write  # noqa: F401
 from tests.support.samples.fitted_models import files_of
 
@@ -269,16 +268,34 @@ def test_a_global_setting_for_dataframes_is_restored(deploy):
     assert sklearn.get_config()["transform_output"] == "default"
 
 
-def test_names_that_a_step_has_made_up_for_an_array_do_not_show_that_it_got_a_frame():
+def test_columns_that_are_named_like_those_of_an_array_still_show_that_setting(deploy):
+    import sklearn
+    from sklearn.compose import make_column_transformer
     from sklearn.impute import SimpleImputer
-    from sklearn.linear_model import LogisticRegression
+    from sklearn.linear_model import LinearRegression
     from sklearn.pipeline import make_pipeline
+    from sklearn.preprocessing import StandardScaler
 
     table, target = tenths("float64")
-    pipeline = make_pipeline(SimpleImputer(), LogisticRegression()).fit(table, target > 60)
-    for prefix, had_frames in (("x", False), ("y", True)):
-        pipeline[1].feature_names_in_ = np.array([f"{prefix}{at}" for at in range(table.shape[1])], object)
-        assert Walk(pipeline).had_frames == had_frames
+    table.columns = [f"x{at}" for at in range(table.shape[1])]
+    scale = make_column_transformer(
+        (StandardScaler(), ["x0"]), remainder="passthrough", verbose_feature_names_out=False
+    )
+    model = make_pipeline(SimpleImputer(), scale, LinearRegression())
+    with sklearn.config_context(transform_output="pandas"):
+        expected = model.fit(table, target).predict(table)
+    assert deploy(model)(table.to_csv(index=False), "csv") == pytest.approx(expected)
+
+
+def test_feature_engine_gets_an_array_again_although_it_has_names(deploy):
+    from sklearn.impute import SimpleImputer
+    from sklearn.linear_model import LinearRegression
+    from sklearn.pipeline import make_pipeline
+
+    outliers = pytest.importorskip("feature_engine.outliers")
+    table, target = tenths("float64")
+    model = make_pipeline(SimpleImputer(), outliers.Winsorizer(), LinearRegression()).fit(table, target)
+    assert deploy(model)(table.to_csv(index=False), "csv") == pytest.approx(model.predict(table))
 
 
 def test_a_formula_gets_its_variables_by_name(deploy):
