@@ -33,8 +33,6 @@ from idunno.worker.hosting.model_code import LacksPython
 log = logging.getLogger("idunno.worker")
 
 ATTEMPTS_MAX: Final = 5
-TURN_S: Final = 0.2
-TURNS_MAX: Final = 10
 CHECK_S: Final = 5.0
 """The poll interval while a training is unfinished, because pauses and grace periods expire without
 an event."""
@@ -115,7 +113,7 @@ class Trainer:
             free = turns.free_workers(one, trainings, self._eligible(), roster, now_ms)
             if self._node.id not in free or not self._takes(one.owner):
                 continue
-            if await tasks.is_set_within(self._changed, min(free.index(self._node.id), TURNS_MAX) * TURN_S):
+            if await tasks.is_set_within(self._changed, turns.delay_s(self._node.id, one, free)):
                 return
             with suppress(Conflict):  # another worker was faster, or it was cancelled
                 await self._take(one, now_ms)
