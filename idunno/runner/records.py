@@ -1,5 +1,5 @@
 # Converts JSON objects of plain values to a model's inputs: tensors for all requests of a batch
-# at once, or a DataFrame for each. It also converts lists without objects, which need no reader.
+# at once, or a DataFrame for each. It also converts lists of other values than objects.
 #
 # Rule 1: the result is exactly that of the input readers (idunno/inputs). They get every other
 #         body, and report the errors.
@@ -111,14 +111,14 @@ class RecordReader:
         return found
 
     def alone(self, body: memoryview, kind: str) -> tuple[Group, str] | None:
-        """The rows of a request that is not converted with others, and the reader's note."""
+        """The rows of a request that is not converted with others, and the reader's note. None:
+        the readers must look at it."""
         if takes_frame(self.signature):
             return self._frame(body, kind)
-        group = None if takes_files(self.signature) else self._list(body, kind)
-        return group and (group, "")
+        return None if takes_files(self.signature) else self._list(body, kind)
 
-    def _list(self, body: memoryview, kind: str) -> Group | None:
-        """None: the list holds an object or an invalid row, or its rows differ in shape."""
+    def _list(self, body: memoryview, kind: str) -> tuple[Group, str] | None:
+        """A list of valid rows of one shape, none of which is an object."""
         value = _decoded(body, kind) if _begins_with_list(body) else None
         if not value or dict in map(type, value):
             return None
@@ -126,7 +126,7 @@ class RecordReader:
         if len(found) > ROWS_MAX:
             return None
         groups, bad = feeds(Chunk(range(len(found)), found), self.signature)
-        return groups[0] if len(groups) == 1 and not bad else None
+        return (groups[0], "") if len(groups) == 1 and not bad else None
 
     def _frame(self, body: memoryview, kind: str) -> tuple[Group, str] | None:
         """None: a column's type is declared, or is not that of each of its values."""

@@ -19,6 +19,7 @@ from idunno.wire.calls import Method
 log = logging.getLogger("idunno.worker")
 
 REPORT_S: Final = 10.0
+"""The timeout of one attempt to tell the leader something."""
 RETRY_MAX_S: Final = 2.0
 NEW_LEADER_S: Final = 1.0
 """A new leader refuses calls until its first entry is applied. For this long, retry pauses stay

@@ -48,7 +48,8 @@ class Installed:
 
     def __init__(self, folder: Path, bytes_max: int) -> None:
         self._packages, self._sets, self._work = folder / "packages", folder / "sets", folder / "work"
-        self.bytecode = folder / "bytecode" / hashlib.sha256(os.fsencode(__file__)).hexdigest()[:16]
+        installation = hashlib.sha256(os.fsencode(__file__)).hexdigest()[:16]
+        self.bytecode = folder / "bytecode" / installation
         self._bytes_max = bytes_max
         self._held: list[Sequence[str]] = []
         self._temp_in_use: set[str] = set()

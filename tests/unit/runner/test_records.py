@@ -88,7 +88,8 @@ def described(batch: Batch) -> object:
         (list(indices), [(name, one.dtype, one.shape, repr(one.tolist())) for name, one in arrays_of(group).items()])
         for group, indices in batch.groups
     ]
-    return batch.rows, groups, {at: (one.code, str(one)) for at, one in batch.errors.items()}, batch.notes
+    errors = {at: (one.code, str(one)) for at, one in batch.errors.items()}
+    return batch.rows, groups, [repr(group.shared) for group, _ in batch.groups], errors, batch.notes
 
 
 @given(requests(), st.sampled_from(INPUTS), st.booleans(), st.sampled_from(["", "json"]), st.sampled_from([None, 0]))
