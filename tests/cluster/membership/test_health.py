@@ -16,6 +16,7 @@ def test_a_sound_node_passes_the_check_without_a_model():
         assert not cluster.json("status", "--check")["healthy"]
 
 
+@pytest.mark.lengthy
 def test_dead_models_and_an_expired_certificate_are_listed_everywhere_until_they_are_fixed(tmp_path):
     cluster = Cluster(2)
     cluster.configure("n2", **incidents.write_certificate(tmp_path, 90))

@@ -69,6 +69,7 @@ def model(tmp_path, name, rejects="False"):
     return project(tmp_path / name, "model.py", MODEL.format(flag=str(tmp_path / "flag"), rejects=rejects))
 
 
+@pytest.mark.lengthy
 def test_only_sick_processes_are_replaced_and_a_health_path_gates_deploys(cluster, call, tmp_path):
     app, numbers = project(tmp_path / "app", "main.py", APP), itertools.count(1)
     with idunno.connect(cluster.directory, timeout_s=120) as client:

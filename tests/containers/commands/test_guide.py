@@ -62,7 +62,6 @@ def test_each_task_but_staging_takes_two_commands_at_most():
         assert 1 <= block(section, "sh").count("idunno ") <= 2
 
 
-@pytest.mark.core
 @pytest.mark.timeout(600)
 def test_the_guide(python314, tmp_path):
     def shell(script, *, fails=False, **variables):

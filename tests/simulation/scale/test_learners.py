@@ -45,6 +45,7 @@ def test_a_read_through_a_learner_does_not_wait_for_its_turn() -> None:
     tell("reads through learners", story, nodes=NODES, jobs=True)
 
 
+@pytest.mark.lengthy
 def test_learners_replace_three_killed_voters_on_a_crowded_machine(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(parts, "slowdown", lambda *_: 5)
 
