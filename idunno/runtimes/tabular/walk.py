@@ -117,9 +117,7 @@ class Walk:
         if booster is not None:
             return bool(booster.categories or booster.doubt)
         names = self._shape(step)[0]
-        if library_of(steps_of(step)[0]) == "feature_engine":  # it gives these names to the columns of an array
-            return names != [f"x{at}" for at in range(len(names))]
-        return bool(names)
+        return bool(names) and not (_names_arrays(step) and names == [f"x{at}" for at in range(len(names))])
 
     def _has_open(self, columns: Columns) -> bool:
         """Whether some are inputs that no step has taken as numbers yet."""
@@ -343,6 +341,15 @@ def _is_fitted(value: Any) -> bool:
 
 def _is_identity(step: Any) -> bool:
     return bool(step == "passthrough" or (class_of(step) == "sklearn.FunctionTransformer" and step.func is None))
+
+
+def _names_arrays(step: Any) -> bool:
+    """Whether it calls an array's columns x0, x1 and so on, as feature-engine does. A wrapper has
+    the names of its members."""
+    first = steps_of(step)[0]
+    if any(base.__module__.startswith("feature_engine.") for base in type(first).__mro__):
+        return True
+    return _is_known(first) and not hasattr(first, "transformers_") and any(map(_names_arrays, _members(first)))
 
 
 def _is_known(step: Any) -> bool:

@@ -288,14 +288,20 @@ def test_columns_that_are_named_like_those_of_an_array_still_show_that_setting(d
 
 
 def test_feature_engine_gets_an_array_again_although_it_has_names(deploy):
+    from sklearn.ensemble import VotingRegressor
     from sklearn.impute import SimpleImputer
     from sklearn.linear_model import LinearRegression
-    from sklearn.pipeline import make_pipeline
+    from sklearn.pipeline import make_pipeline, make_union
 
     outliers = pytest.importorskip("feature_engine.outliers")
     table, target = tenths("float64")
-    model = make_pipeline(SimpleImputer(), outliers.Winsorizer(), LinearRegression()).fit(table, target)
-    assert deploy(model)(table.to_csv(index=False), "csv") == pytest.approx(model.predict(table))
+    for steps in (
+        [outliers.Winsorizer(), LinearRegression()],
+        [make_union(outliers.Winsorizer()), LinearRegression()],
+        [VotingRegressor([("one", make_pipeline(outliers.Winsorizer(), LinearRegression()))])],
+    ):
+        model = make_pipeline(SimpleImputer(), *steps).fit(table, target)
+        assert deploy(model)(table.to_csv(index=False), "csv") == pytest.approx(model.predict(table))
 
 
 def test_a_formula_gets_its_variables_by_name(deploy):
