@@ -33,6 +33,8 @@ from idunno.worker.hosting.model_code import LacksPython
 log = logging.getLogger("idunno.worker")
 
 ATTEMPTS_MAX: Final = 5
+TURN_S: Final = 0.2
+TURNS_MAX: Final = 10
 CHECK_S: Final = 5.0
 """The poll interval while a training is unfinished, because pauses and grace periods expire without
 an event."""
@@ -64,6 +66,7 @@ class Trainer:
         self._work: asyncio.Task[None] | None = None
         self._mine: Training | None = None
         self._output = OutputBuffer(0)
+        self._left_ms: dict[str, int] = {}  # by training: since when this worker leaves it to free ones
 
     def start(self) -> None:
         self._tasks.begin(self._watch(), "trainings")
@@ -107,13 +110,18 @@ class Trainer:
     async def _take_one(self) -> None:
         roster, now_ms = self._node.machine.roster, self._node.now_ms()
         trainings = [self._as_it_is(one) for one in await self._records.all(self._prefix) if not one.has_ended]
+        left_ms, self._left_ms = self._left_ms, {}
         for one in trainings:
             if turns.worker_of(one, roster, now_ms) is not None or turns.awaits_start(one, self._node.machine.registry):
                 continue
             free = turns.free_workers(one, trainings, self._eligible(), roster, now_ms)
             if self._node.id not in free or not self._takes(one.owner):
                 continue
-            if await tasks.is_set_within(self._changed, turns.delay_s(self._node.id, one, free)):
+            if turns.leaves_to_others(self._node.id, one, free):
+                self._left_ms[one.training] = left_ms.get(one.training, now_ms)
+                if now_ms < self._left_ms[one.training] + turns.GRACE_MS:
+                    continue
+            if await tasks.is_set_within(self._changed, min(free.index(self._node.id), TURNS_MAX) * TURN_S):
                 return
             with suppress(Conflict):  # another worker was faster, or it was cancelled
                 await self._take(one, now_ms)

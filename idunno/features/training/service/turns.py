@@ -6,8 +6,9 @@
 # Rule 2: a training whose worker is lost waits again. A worker that has failed gets GRACE_MS to
 #         come back, because a training may have run for days.
 # Rule 3: no worker claims a training whose deploy a stop would refuse.
-# Rule 4: a worker that lacks the training's Python leaves it to those that have not tried: while
-#         one of them is busy, and else for GRACE_MS. Its second attempt then fails the training.
+# Rule 4: a worker that lacks the training's Python leaves it to the present workers that have not
+#         tried. It waits as long as one of them is busy, and GRACE_MS if they are free. Its second
+#         attempt then fails the training.
 from __future__ import annotations
 
 import zlib
@@ -21,8 +22,6 @@ from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.features.training.service.records import Training
 
 GRACE_MS: Final = 30_000
-TURN_S: Final = 0.2
-TURNS_MAX: Final = 10
 
 
 def worker_of(training: Training, roster: Roster, now_ms: int) -> NodeRecord | None:
@@ -54,11 +53,9 @@ def free_workers(
     return sorted((node.node for node in able if _host(node) not in busy), key=turn)
 
 
-def delay_s(node: NodeId, training: Training, free: Sequence[NodeId]) -> float:
-    """How long one of the free workers waits before it claims the training."""
-    if node in training.lacks_python and free[0] not in training.lacks_python:
-        return GRACE_MS / 1000
-    return min(free.index(node), TURNS_MAX) * TURN_S
+def leaves_to_others(node: NodeId, training: Training, free: Sequence[NodeId]) -> bool:
+    """Whether this free worker lacks the training's Python, and another one may have it."""
+    return node in training.lacks_python and free[0] not in training.lacks_python
 
 
 def _host(node: NodeRecord) -> str:

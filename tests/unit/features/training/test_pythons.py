@@ -1,6 +1,5 @@
 """A worker that lacks a training's Python leaves it to the others."""
 
-import asyncio
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -11,20 +10,18 @@ from idunno.features.training.service.turns import GRACE_MS
 from tests.support.state_machine import N1, N2, World
 from tests.unit.features.config.support import team
 
+USUAL = {"model": "m", "owner": "alice", "script": "", "files": [], "limit_s": 0, "submitted_ms": 0}
+
 
 @pytest.mark.virtual_time
-@pytest.mark.parametrize(("lacking", "waits"), [([N1], True), ([N1, N2], False), ([N2], False)])
-async def test_it_waits_long_only_for_one_that_has_not_tried(lacking, waits):
+@pytest.mark.parametrize(("lacking", "meanwhile"), [([N1], "later"), ([N1, N2], "first"), ([N2], "first")])
+async def test_it_takes_later_ones_while_a_worker_that_has_not_tried_is_free(lacking, meanwhile):
     world = team(World.newest())
-    training = Training(
-        training="t", model="m", owner="alice", script="", files=[], limit_s=0, submitted_ms=0, lacks_python=lacking
-    )
-    node = Mock(id=N1, machine=world.machine, now_ms=lambda: world.now_ms)
-    records = Mock(all=AsyncMock(return_value=[training]))
+    trainings = [Training(training="first", lacks_python=lacking, **USUAL), Training(training="later", **USUAL)]
+    node, records = Mock(id=N1, machine=world.machine), Mock(all=AsyncMock(return_value=trainings))
     trainer = Trainer(node, records, Mock(), prefix="", eligible=lambda: [N1, N2], takes=bool)
     trainer._take = AsyncMock()
-    taking = asyncio.create_task(trainer._take_one())
-    await asyncio.wait([taking], timeout=GRACE_MS / 1000 - 1)
-    assert trainer._take.called != waits
-    await taking
-    assert trainer._take.called  # the other one may refuse the owner's code
+    for waited_ms in (0, GRACE_MS - 1, GRACE_MS):  # the other worker may refuse the owner's code
+        node.now_ms.return_value = world.now_ms + waited_ms
+        await trainer._take_one()
+    assert [call.args[0].training for call in trainer._take.call_args_list] == [meanwhile, meanwhile, "first"]
