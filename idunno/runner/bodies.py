@@ -53,8 +53,7 @@ class BodyReader:
         bodies = [data[first:last] for first, last in pairwise(accumulate(sizes, initial=0))]
         if self._records is None or self._records.signature is not signature:
             self._records = RecordReader(signature, partial(open_bytes, kind="json", signature=signature))
-        selects_columns = chosen.column or chosen.keeps_columns or chosen.names
-        reader = None if selects_columns or signature.parameters else self._records  # a key may be a parameter
+        reader = None if chosen.column or signature.parameters else self._records  # a key may be a parameter
         try:
             plain = reader and _read_records(reader, bodies, kind, model, context)
         except Exception:  # noqa: BLE001 - it comes again below, as the error of the request that causes it

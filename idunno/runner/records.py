@@ -1,5 +1,5 @@
 # Converts JSON objects of plain values to a model's inputs: tensors for all requests of a batch
-# at once, or a DataFrame for each. It also converts lists of other values than objects.
+# at once, or a DataFrame for each. It also converts lists whose items are not objects.
 #
 # Rule 1: the result is exactly that of the input readers (idunno/inputs). They get every other
 #         body, and report the errors.
