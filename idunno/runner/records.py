@@ -177,9 +177,10 @@ class RecordReader:
 
     def _read(self, body: memoryview, kind: str) -> Records | None:
         """None: the body is not one object of plain values, or a list of them with equal keys."""
-        value = _decoded(body, kind) if _begins_with_object(body) else None
+        if not _begins_with_object(body) or (value := _decoded(body, kind)) is None:
+            return None
         objects = value if type(value) is list else [value]
-        if value is None or len(objects) > ROWS_MAX:
+        if len(objects) > ROWS_MAX:
             return None
         keys = tuple(objects[0])
         for one in objects:
