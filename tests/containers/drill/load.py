@@ -64,7 +64,7 @@ class Load:
         orders = len(self.confirmed)
 
         def has_come() -> bool:
-            assert not self.failed_scores
+            assert not self.failed_scores, self.failed_scores
             latest = [self.scores[node][count:][-times:] for node, count in counts.items()]
             return len(self.confirmed) > orders and all(scores == [response] * times for scores in latest)
 
