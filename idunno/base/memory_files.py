@@ -28,7 +28,7 @@ def memory_file(name: str) -> int:
 
 @cache
 def _libc() -> CDLL:
-    """Loading it takes ten times as long as the call, which a request may make."""
+    """Loading it takes several times as long as the call, which a request may make."""
     import ctypes
 
     return ctypes.CDLL(None, use_errno=True)
