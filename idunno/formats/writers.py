@@ -32,7 +32,8 @@ SHEET_CELLS_AT_ONCE: Final = 500_000
 """Each is a Python object meanwhile."""
 CELL_CHARACTERS_MAX: Final = 32_767
 _FORMULA: Final = r"(?s)^(\s*[-=+@＝＋－＠].|[\t\r])"
-_PLAIN_NUMBER: Final = r"^\s*[-+](\d[\d.,]*|[.,]\d+)([eE][-+]?\d+)?%?\s*$"
+_NUMBER_OR_ID: Final = r"^(\s*[-+](\d[\d.,]*|[.,]\d+)([eE][-+]?\d+)?%?\s*|[-+@][\pL\pM\p{Nd} _.-]*)$"
+"""Without brackets, quotes or a bar, a formula can call no function and no program."""
 
 
 class _Stoppable:
@@ -134,7 +135,7 @@ def _escaped(text: pa.Array) -> tuple[pa.Array, int]:
         return text, 0
     import pyarrow.compute as pc
 
-    runs = pc.and_not(pc.match_substring_regex(text, _FORMULA), pc.match_substring_regex(text, _PLAIN_NUMBER))
+    runs = pc.and_not(pc.match_substring_regex(text, _FORMULA), pc.match_substring_regex(text, _NUMBER_OR_ID))
     return pc.if_else(runs, pc.utf8_replace_slice(text, 0, 0, "'"), text), runs.true_count
 
 

@@ -38,7 +38,7 @@ def test_late_categories_and_escaped_cells_of_a_later_night_are_counted(lake, pl
 
     assert not night("a.parquet", ["free", "paid"])
     lake.put("b.parquet", {"id": "a", "x": 1.0, "plan": ["free"] * 40_000 + ["gold"] * 5})
-    new, escaped = night("c.parquet", ["tier; 1", "free"], "@shop")
+    new, escaped = night("c.parquet", ["tier; 1", "free"], "=shop")
     assert (new.count, new.examples, new.is_warning) == (6, ["b.parquet", "c.parquet"], True)
     assert (escaped.count, escaped.is_warning, "--no-escape-formulas" in escaped.text) == (2, False, True)
     assert lake.run(model, keep="id", format="csv").notes == [new, escaped]

@@ -161,15 +161,17 @@ def test_a_dataframe_has_the_index_of_the_input_and_exact_ids():
     assert (frame.index.tolist(), frame["id"][7]) == ([7, 3], 2**60 + 1)
 
 
-FORMULAS = ["=1+1", "+A1", "-2+3", "@SUM(A1)", "\tx", " =1", '=HYPERLINK("a,b")']
+FORMULAS = ["=1+1", "+A1+B1", "-2+3", "@SUM(A1)", "\tx", " =1", '=HYPERLINK("a,b")']
+FORMULAS += ["=A1", "-cmd|x", "@a!b", "+a:b", "-a\n=1", "-a\n", "-a\tb", "-a,=1", "-a;=1", " -a", "＋a"]
 PLAIN = ["+4930123", "-1.5e3", "-1,5", "-", "a=b", "two\nlines", "é", "<r><t>x</t></r>"]
+PLAIN += ["-Mx3aQ", "+49 30 1234", "@ada", "- hello", "--a_b.c-d", "@Zoë", "@हिन्दी", "+A1"]
 
 
 def test_text_is_never_a_formula():
     block = of_json(*({"=head": text} for text in FORMULAS + PLAIN))
     file, (note,) = written("csv", block)
     assert [row[1] for row in csv_rows(file)] == [f"'{text}" for text in ["=head", *FORMULAS]] + PLAIN
-    assert note.startswith("8 cells got a leading apostrophe")
+    assert note.startswith(f"{len(FORMULAS) + 1} cells")
     file, notes = written("csv", block, escape_formulas=False)
     assert ([row[1] for row in csv_rows(file)], notes) == (["=head", *FORMULAS, *PLAIN], [])
     file, _ = written("xlsx", block)
