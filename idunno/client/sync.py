@@ -134,7 +134,7 @@ class Job(_Mirror[api.Job]):
         return self._job
 
     info = _waits(api.Job.info)
-    wait = _finishes(api.Job.wait, lambda job, _: job.results())
+    wait = _finishes(api.Job.wait, lambda job, _: job.results(check=False))
     results = _iterates(api.Job.results, api.Job._result_batches)
     to_arrow = _waits(api.Job.to_arrow)
     to_pandas = _waits(api.Job.to_pandas)
@@ -253,7 +253,7 @@ class Cluster(_Mirror[api.Cluster]):
     infer = _submits(api.Cluster.infer)
     jobs = _waits(api.Cluster.jobs)
     job = _waits(api.Cluster.job)
-    wait = _finishes(api.Cluster.wait, lambda cluster, job: cluster.results(job))
+    wait = _finishes(api.Cluster.wait, lambda cluster, job: cluster.results(job, check=False))
     results = _iterates(api.Cluster.results, api.Cluster._result_batches)
     save_results = _waits(api.Cluster.save_results)
     report = _waits(api.Cluster.report)

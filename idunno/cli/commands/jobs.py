@@ -86,7 +86,8 @@ def infer(
 ) -> None:
     """Run a batch job that passes INPUT through MODEL. That may be an application, written
     app:NAME if a model has its name too. The result of
-    a single row is printed.
+    a single row is printed. If more rows fail than --max-errors allows, the job fails, but its
+    results are written.
 
     INPUT is a table, an array, a folder, an archive, several files that are one row each, or
     sdfs:NAME for a file that is already stored. INPUT and --output may also be s3://BUCKET/KEY or
@@ -169,7 +170,7 @@ def infer(
     result(document, lambda: _show_job(info, output, table, only_line))
     if (keep or keep_all) and target is None and _has_results(info):
         note(f"the kept columns come with a table: `idunno results {info.job} --output FILE.csv`")
-    _check(info, whole=True)
+    _check(info)
 
 
 def _input(data: tuple[str, ...]) -> str | list[Path]:
@@ -229,7 +230,7 @@ async def _wait(cluster: Cluster, job: str) -> FinishedJob:
                 bar(info.done, info.queries)
             _report(why, info)
 
-        return await cluster.wait(job, progress)
+        return await cluster.wait(job, progress, check=False)
 
 
 def _report(why: WaitReason, info: JobInfo) -> None:
@@ -319,29 +320,20 @@ def _show_job(info: FinishedJob, output: str | None, table: str, only_line: byte
         click.echo(f"{text}; results with `idunno results {info.job}`")
 
 
-def _check(job: FinishedJob, *, whole: bool) -> None:
-    """Tell the user how many rows failed and why, and the job's note.
-
-    Raises ModelFailed if no row succeeded. With `whole`, also if the job as a whole did not
-    succeed.
-    """
-    from idunno.client.serving.failures import failure_text
+def _check(job: FinishedJob) -> None:
+    """Tell the user the job's note, and why rows failed. Raises ModelFailed unless it succeeded,
+    with at least one row."""
+    from idunno.client.serving.failures import check_succeeded, failure_text
 
     if job.note:
         note(job.note)
-    text = f"job {job.job}: {failure_text(job)}"
-    if job.state != "success":
-        tasks = f"{render.counted(job.tasks.failed, 'task')} failed, " if job.tasks.failed else ""
-        progress = f" ({tasks}{job.done} of {job.queries} rows processed)" if job.queries else ""
-        text = f"job {job.job} {job.state}{progress}: {job.reason or 'no reason was given'}"
-    elif not job.queries:
+    check_succeeded(job)
+    if not job.queries:
         note(f"job {job.job}: its input contains no rows: is it empty, or only a table's header?")
-        return
-    elif not job.failed:
-        return
-    if job.succeeded == 0 or (whole and job.state != "success"):
-        raise ModelFailed(text)
-    note(text)
+    elif not job.succeeded:
+        raise ModelFailed(f"job {job.job}: {failure_text(job)}")
+    elif job.failed:
+        note(f"job {job.job}: {failure_text(job)}")
 
 
 @command("jobs", section=Section.JOBS, brief="list your jobs", example="idunno jobs --all")
@@ -482,7 +474,7 @@ def results(
         if isinstance(finished, datasets.FinishedRun):
             datasets.conclude(finished, began)
         else:
-            _check(finished, whole=False)
+            _check(finished)
         return
 
     async def body(cluster: Cluster) -> FinishedJob:
@@ -504,7 +496,7 @@ def results(
     info = work(body)
     written = target.name if _has_results(info) else None
     result(_finished_result(info, written, seconds_since(began)), lambda: _show_job(info, written, table))
-    _check(info, whole=False)
+    _check(info)
 
 
 async def _print_results(cluster: Cluster, job: str, *, as_array: bool) -> FinishedJob | datasets.FinishedRun:
@@ -522,7 +514,7 @@ async def _print_results(cluster: Cluster, job: str, *, as_array: bool) -> Finis
     else:
         await _copy_results(cluster, job, stdout)
     stdout.flush()
-    return await cluster.wait(job)
+    return await cluster.wait(job, check=False)
 
 
 COMMANDS = [infer, jobs, results, cancel, forget, retention]

@@ -27,11 +27,11 @@ from idunno.client.files.remote import local_copy
 from idunno.client.files.sources import local_path
 from idunno.client.jobs.connectors import Source, source_of, target_of
 from idunno.client.jobs.control import FINISHED, HasId, id_of, input_name, next_state, whole_id
-from idunno.client.jobs.results import JobResults, with_failures
+from idunno.client.jobs.results import UNCHECKED, JobResults, with_failures
 from idunno.client.jobs.saving import is_input_of, save
 from idunno.client.jobs.targets import JobTarget, job_target
 from idunno.client.serving.documents import FILE_COLUMN, TEXT_COLUMN, documents_of, pack_documents
-from idunno.client.serving.failures import FinishedJob
+from idunno.client.serving.failures import FinishedJob, check_succeeded
 from idunno.client.serving.job_input import kind_of_stored, stored_name
 from idunno.client.serving.python_input import index_of, open_path, open_value
 from idunno.client.serving.signatures import takes_any_file
@@ -39,6 +39,7 @@ from idunno.features.datasets import client as datasets
 from idunno.features.datasets.api import DATASET_REPORT, GetReport
 from idunno.features.tracing.client import join_trace
 from idunno.jobs.datasets.spec import DatasetReport
+from idunno.jobs.error_limit import errors_allowed
 from idunno.models import options
 from idunno.models.options import Options
 from idunno.models.signature import takes_files, takes_media
@@ -89,8 +90,13 @@ class Job:
         self._info = info
         return info
 
-    def _results(self) -> JobResults:
-        return JobResults(self._cluster, self.id, self._update)
+    def _results(self, check: bool) -> JobResults:
+        return JobResults(self._cluster, self.id, self._update, check=check)
+
+    async def _table[T](self, convert: Callable[[Any], T], check: bool) -> T:
+        async with (results := self._results(check)).table() as table:
+            await results.conclude(self._info)
+            return await in_thread(convert, table)
 
     async def info(self) -> JobInfo:
         """Return the job's state and progress.
@@ -99,11 +105,12 @@ class Job:
         """
         return self._update(await self._cluster.job(self.id))
 
-    async def wait(self, progress: Callable[[JobInfo], None] | None = None) -> FinishedJob:
+    async def wait(self, progress: Callable[[JobInfo], None] | None = None, *, check: bool = True) -> FinishedJob:
         """Wait until the job succeeds, fails or is cancelled.
 
         `progress` is called on every change. `failures` of the result lists why rows failed. Raises
-        DeadlineExceeded; the job keeps running.
+        ModelFailed unless the job has succeeded or `check` is false, and DeadlineExceeded; the job
+        then keeps running.
 
         >>> (await job.wait()).state
         """
@@ -113,42 +120,46 @@ class Job:
             if progress is not None:
                 progress(info)
 
-        return await self._cluster.wait(self.id, on_info)
+        return await self._cluster.wait(self.id, on_info, check=check)
 
-    def results(self) -> AsyncGenerator[dict[str, Any]]:
+    def results(self, *, check: bool = True) -> AsyncGenerator[dict[str, Any]]:
         """Iterate over the result of each row in input order, as results become available.
 
-        A row is `{"query": id, "output": ...}` or `{"query": id, "error": "..."}`. Raises
-        ModelFailed if the input could not be read.
+        A row is `{"query": id, "output": ...}` or `{"query": id, "error": "..."}`. After the
+        last row, it raises ModelFailed as `wait` does, and always if the input could not be read.
 
         >>> async for row in job.results():
         ...     print(row["query"], row.get("output"), row.get("error"))
         """
-        return self._cluster.results(self.id, self._update)
+        return self._cluster.results(self.id, self._update, check=check)
 
-    def _result_batches(self) -> AsyncGenerator[list[dict[str, Any]]]:
-        return self._results().rows()
+    def _result_batches(self, *, check: bool = True) -> AsyncGenerator[list[dict[str, Any]]]:
+        return self._results(check).rows()
 
-    async def to_arrow(self) -> Any:
+    async def to_arrow(self, *, check: bool = True) -> Any:
         """Wait for the results, and return them as a pyarrow Table (see `idunno docs predictions`).
 
-        Raises ModelFailed if the input could not be read.
+        Raises ModelFailed as `wait` does, and always if the input could not be read.
 
         >>> (await job.to_arrow()).column_names
         """
-        async with self._results().table() as table:
-            return await in_thread(table.to_arrow)
+        return await self._table(lambda table: table.to_arrow(), check)
 
-    async def to_pandas(self) -> Any:
+    async def to_pandas(self, *, check: bool = True) -> Any:
         """Like `to_arrow`, as a DataFrame. If the input came from pandas, it has that index.
 
         >>> (await job.to_pandas())["label"]
         """
-        async with self._results().table() as table:
-            return await in_thread(table.to_pandas, self._index)
+        return await self._table(lambda table: table.to_pandas(self._index), check)
 
     async def save(
-        self, path: str | os.PathLike[str], *, format: str = "", escape_formulas: bool = True, table: str = ""
+        self,
+        path: str | os.PathLike[str],
+        *,
+        format: str = "",
+        escape_formulas: bool = True,
+        table: str = "",
+        check: bool = True,
     ) -> None:
         """Wait for the results, and write them to a file or URL, like `cluster.save_results`.
 
@@ -159,7 +170,7 @@ class Job:
         if inputs and await asyncio.to_thread(find_same_file, Path(path), inputs) is not None:
             raise InvalidArgument(f"writing to {path} would overwrite the input of job {self.id}: name another file")
         source = self._source if isinstance(self._source, Source) else None
-        await save(self._results(), target or path, format, escape_formulas, source)
+        await save(self._results(check), target or path, format, escape_formulas, source)
 
     async def report(self) -> DatasetReport:
         """Return what a dataset job has done with its files, like `cluster.report`.
@@ -200,6 +211,7 @@ class Jobs(Base):
         query: str = "",
         received: Callable[[int, int], None] | None = None,
         retain: str | float | timedelta | None = None,
+        max_errors: int | str | None = None,
         output: str | None = None,
         format: str = "",
         escape_formulas: bool = True,
@@ -210,7 +222,6 @@ class Jobs(Base):
         dry_run: bool = False,
         delete: bool = True,
         share_results: bool = False,
-        max_errors: int | str | None = None,
         include: str | Sequence[str] = (),
         exclude: str | Sequence[str] = (),
         where: str | Sequence[str] = (),
@@ -240,6 +251,9 @@ class Jobs(Base):
         `columnar` stores the results as columns, from which a table is made several times faster;
         keeping columns implies it.
 
+        The job fails if any row does, or more than `max_errors`: a count, or a share as "0.5%". It
+        keeps its results: see `check` in `wait`, `to_pandas` and `results`.
+
         The uploaded input is dropped once the job has succeeded. `retain` is how long the finished
         job and its results are kept, as "7d" or in seconds; by default see `retention`.
 
@@ -252,8 +266,7 @@ class Jobs(Base):
         gives the model each file as a whole. `all` scores every file again, and `retry_errors` the
         rows with errors. A `dry_run` only makes the job's `report`. `delete=False` keeps parts
         whose inputs are gone. `share_results` allows an output that more users can read than the
-        input. `max_errors` fails the run if more of its rows have errors: a count, or a share as
-        "0.5%". `include` and `exclude` are glob patterns of files, and `where` has conditions on
+        input. `include` and `exclude` are glob patterns of files, and `where` has conditions on
         partition keys, as "day>=2026-01-01". `keep_history` leaves the results of earlier model
         versions. `check_paths` notices changes to the files that the paths in `column` name.
 
@@ -273,7 +286,6 @@ class Jobs(Base):
             "per_file": per_file,
             "all": all,
             "retry_errors": retry_errors,
-            "max_errors": max_errors,
             "dry_run": dry_run,
             "delete": delete,
             "share_results": share_results,
@@ -287,10 +299,13 @@ class Jobs(Base):
             if query:
                 raise InvalidArgument("a dataset job reads files, and no database: leave out `query` or `output`")
             dataset |= {"batch_size": batch_size, "keep": keep, "keep_all": keep_all, "column": column}
-            spec = datasets.spec_of(model, data, output, names=names, params=params, retain=retain, **dataset)
+            spec = datasets.spec_of(
+                model, data, output, names=names, params=params, retain=retain, max_errors=max_errors, **dataset
+            )
             await job_target(self, model, self._deadline())
             return Job(self, await datasets.start(self, spec))
         datasets.refuse_options(dataset)
+        errors_allowed(limit := "0" if max_errors is None else str(max_errors), 0)  # before the upload
         kept_ms = 0 if retain is None else age_ms(retain)
         if header := options.checked_names(names):
             await self._check_upgraded(8, "naming the columns of an input")
@@ -347,6 +362,7 @@ class Jobs(Base):
                 options.encode(chosen),
                 kept_ms=kept_ms,
                 application=bool(target.pipeline),
+                max_errors=limit,
             )
             info = await self._call(method, request, deadline)
         except IdunnoError as error:
@@ -416,12 +432,15 @@ class Jobs(Base):
             if not response.more or not response.outputs:
                 return found
 
-    async def wait(self, job: str | HasId, progress: Callable[[JobInfo], None] | None = None) -> FinishedJob:
+    async def wait(
+        self, job: str | HasId, progress: Callable[[JobInfo], None] | None = None, *, check: bool = True
+    ) -> FinishedJob:
         """Wait until a job succeeds, fails or is cancelled.
 
         `progress` is called on every change, including the reason why the job waits. For a
         dataset job it is called every second at first, and then at 2 % of the time waited. Raises
-        NotFound, DeadlineExceeded; the job keeps running.
+        ModelFailed unless the job has succeeded or `check` is false, NotFound, and
+        DeadlineExceeded; the job then keeps running.
 
         >>> (await cluster.wait(job.id)).errors
         """
@@ -438,28 +457,31 @@ class Jobs(Base):
                 info = await next_state(self, info, deadline)
             else:
                 info = await datasets.next_state(self, info, deadline, loop.time() - began_s)
-        return (await with_failures(self, info, deadline)).with_results(lambda: self.results(info.job))
+        finished = await with_failures(self, info, deadline)
+        if check:
+            check_succeeded(finished, UNCHECKED)
+        return finished.with_results(lambda: self.results(info.job, check=False))
 
     async def results(
-        self, job: str | HasId, progress: Callable[[JobInfo], object] | None = None
+        self, job: str | HasId, progress: Callable[[JobInfo], object] | None = None, *, check: bool = True
     ) -> AsyncGenerator[dict[str, Any]]:
         """Iterate over the result of each row in input order, as results become available.
 
         A row is `{"query": id, "output": ...}` or `{"query": id, "error": "..."}`. Raises NotFound,
-        ModelFailed (the input could not be read).
+        and after the last row ModelFailed as `Job.results` does.
 
         >>> async for row in cluster.results(job.id):
         ...     print(row["query"], row.get("output"), row.get("error"))
         """
-        async with aclosing(self._result_batches(job, progress)) as batches:
+        async with aclosing(self._result_batches(job, progress, check=check)) as batches:
             async for rows in batches:
                 for row in rows:
                     yield row
 
     def _result_batches(
-        self, job: str | HasId, progress: Callable[[JobInfo], object] | None = None
+        self, job: str | HasId, progress: Callable[[JobInfo], object] | None = None, *, check: bool = True
     ) -> AsyncGenerator[list[dict[str, Any]]]:
-        return JobResults(self, id_of(job), progress).rows()
+        return JobResults(self, id_of(job), progress, check=check).rows()
 
     async def result_lines(
         self, job: str | HasId, progress: Callable[[JobInfo], object] | None = None
@@ -481,6 +503,7 @@ class Jobs(Base):
         format: str = "",
         escape_formulas: bool = True,
         table: str = "",
+        check: bool = True,
     ) -> None:
         """Wait for a job's results, and write them to a file (see `idunno docs predictions`).
 
@@ -488,13 +511,14 @@ class Jobs(Base):
         gets the rows. `format` is csv, parquet, xlsx or jsonl. By default the suffix selects it,
         and any other suffix means JSON Lines. `escape_formulas` puts an apostrophe before text in a
         CSV file that a spreadsheet would run. A failed write leaves nothing, and can be repeated.
-        Raises NotFound, ModelFailed (the input could not be read), InvalidArgument (`path` is the
-        job's input), TooLarge, OSError, and for a URL also Unavailable and PermissionDenied.
+        Raises ModelFailed as `wait` does, but after writing, and always if the input could not be
+        read. Also raises NotFound, InvalidArgument (`path` is the job's input), TooLarge, OSError,
+        and for a URL Unavailable and PermissionDenied.
 
         >>> await cluster.save_results(job.id, "scored.parquet")
         """
         target = target_of(path, table=table, format=format, escape_formulas=escape_formulas)
-        results = JobResults(self, await whole_id(self, job))
+        results = JobResults(self, await whole_id(self, job), check=check)
         if target is None and await is_input_of(self, results.job, Path(path)):
             raise InvalidArgument(
                 f"writing to {path} would overwrite the input of job {results.job}: name another file"

@@ -25,7 +25,7 @@ from idunno.client.files.files import get_file
 from idunno.client.files.transfer import sink_of
 from idunno.client.jobs.control import FINISHED, input_name, next_state
 from idunno.client.jobs.result_parts import blocks_of, in_batches, lines_of, run_from
-from idunno.client.serving.failures import FinishedJob, by_reason, errors_in
+from idunno.client.serving.failures import FinishedJob, by_reason, check_succeeded, errors_in
 from idunno.client.serving.signatures import stored_signature
 from idunno.client.tables.formats import JSON_LINES, new_table
 from idunno.jobs.pipeline import common_labels
@@ -57,6 +57,7 @@ tasks."""
 FILES_SEARCHED: Final = 16
 SEARCHED_BYTES_MAX: Final = 16 * 1024 * 1024
 """The limit for all of those files together. It takes a second over a slow line."""
+UNCHECKED: Final = "; check=False gives its results without this error"
 
 type Part = tuple[OutputInfo, IO[bytes] | None]
 """A task's results, and their file unless it failed."""
@@ -77,6 +78,8 @@ class JobResults:
     """Gets the notes of a table."""
     reword: Callable[[str], str] = str
     """Changes each row's error in a table."""
+    check: bool = False
+    """Whether a job that has not succeeded is an error, after its results."""
 
     async def rows(self) -> AsyncGenerator[list[dict[str, Any]]]:
         """In batches of those that are there."""
@@ -93,6 +96,12 @@ class JobResults:
                 yield [msgspec.json.decode(line) for line in lines]
         if last is not None:
             check_was_read(last)
+            await self.conclude(last)
+
+    async def conclude(self, info: JobInfo | None = None) -> None:
+        """With `check`, raises ModelFailed unless the finished job has succeeded."""
+        if self.check and (info := info or await self.client._call(GET_JOB, GetJob(self.job))).state != "success":
+            check_succeeded(await with_failures(self.client, info, self.client._deadline()), UNCHECKED)
 
     async def lines(self) -> AsyncGenerator[list[bytes]]:
         """The rows as JSON lines, in batches."""

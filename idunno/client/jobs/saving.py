@@ -43,8 +43,9 @@ async def save(
     if isinstance(to, Target):
         await to.check(source=source)
         await to.write(results)
-        return
-    format = format_of(Path(to), format)
-    is_temporary = await asyncio.to_thread(is_replaceable, Path(to))
-    async with replacing_aside(Path(to)) as file:
-        await results.write(file, format, escape_formulas=escape_formulas, is_temporary=is_temporary)
+    else:
+        format = format_of(Path(to), format)
+        is_temporary = await asyncio.to_thread(is_replaceable, Path(to))
+        async with replacing_aside(Path(to)) as file:
+            await results.write(file, format, escape_formulas=escape_formulas, is_temporary=is_temporary)
+    await results.conclude()

@@ -12,7 +12,7 @@ from typing import IO, Any, Final
 
 import msgspec
 
-from idunno.base.errors import Conflict, Corrupt, NotReady
+from idunno.base.errors import Conflict, Corrupt, ModelFailed, NotReady
 from idunno.base.structs import AsDataclass
 from idunno.models import results
 from idunno.scheduler.api.calls import JobInfo, ModelInfo
@@ -45,7 +45,7 @@ class FinishedJob(JobInfo, frozen=True, dict=True):
         return self.done - self.errors
 
     def results(self) -> Any:
-        """Iterate over the result of each row, like `Job.results`.
+        """Iterate over the result of each row, like `Job.results` with `check=False`.
 
         A copy that was saved or sent elsewhere has no connection: there use `cluster.results(job)`.
         """
@@ -109,19 +109,31 @@ def by_reason(errors: Counter[str]) -> list[Failure]:
     return [first, *sorted(others, key=lambda failure: -failure.queries)]
 
 
+def check_succeeded(job: FinishedJob, advice: str = "") -> None:
+    """Raises ModelFailed."""
+    if job.state == "success":
+        return
+    why, progress = job.reason or "no reason was given", ""
+    if job.queries and job.dataset is None:
+        is_partial = job.done < job.queries
+        progress = f" ({job.done} of {job.queries} rows processed)" if is_partial else ""
+        why += (f": {_reasons(job)}" if job.failures and not is_partial else "") + advice
+    raise ModelFailed(f"job {job.job} {job.state}{progress}: {why}")
+
+
 def failure_text(job: FinishedJob) -> str:
     """`3 of 5 rows failed: 2x has shape [65], ...; 1x is not an image ...`."""
     text = f"{job.failed} of {job.queries} rows failed"
-    if not job.failures:
-        return text
-    counted = sum(failure.queries for failure in job.failures)
-    if counted < job.failed:
-        text += f", of the first {counted} of them"
+    return f"{text}: {_reasons(job)}" if job.failures else text
+
+
+def _reasons(job: FinishedJob) -> str:
     reasons = [f"{failure.queries}x {shortened(failure.error)}" for failure in job.failures]
     if len(reasons) > REASONS_SHOWN:
         others = len(reasons) - REASONS_SHOWN + 1
         reasons[-others:] = [f"{others} other reasons"]
-    return f"{text}: {'; '.join(reasons)}"
+    counted = sum(failure.queries for failure in job.failures)
+    return (f"of the first {counted} of them: " if counted < job.failed else "") + "; ".join(reasons)
 
 
 def shortened(reason: str, most: int = REASON_CHARS) -> str:

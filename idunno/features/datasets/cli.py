@@ -44,6 +44,7 @@ def _schema(context: click.Context, option: click.Parameter, given: Sequence[str
 
 
 dataset_options: Final = together(
+    click.option("--max-errors", metavar="N|P%", help="Succeed with up to so many failed rows. [default: 0]"),
     repeated("--include", metavar="GLOB", help="Dataset: read only these files, as in 'train-*.parquet'."),
     repeated("--exclude", metavar="GLOB", help="Dataset: skip these files or folders."),
     repeated("--where", metavar="CONDITION", help="Dataset: score only these partitions, as in 'day>=2026-01-01'."),
@@ -61,9 +62,6 @@ dataset_options: Final = together(
         "--check-paths", is_flag=True, help="Dataset: also score parts whose --column names a file that has changed."
     ),
     click.option(
-        "--max-errors", metavar="N|P%", help="Dataset: fail if more new rows have errors. [default: no limit]"
-    ),
-    click.option(
         "--no-delete",
         "delete",
         is_flag=True,
@@ -74,7 +72,7 @@ dataset_options: Final = together(
         "--share-results", is_flag=True, help="Dataset: allow an output that more users can read than the input."
     ),
 )
-"""Adds the options that only dataset jobs have. They are arguments of `Cluster.infer`."""
+"""Adds --max-errors, and the options that only dataset jobs have: arguments of `Cluster.infer`."""
 
 
 class JobOptions(TypedDict):
@@ -138,7 +136,7 @@ async def follow(cluster: Cluster, job: str) -> FinishedRun:
 
     try:
         with render.bar(f"job {job[:8]}", with_counts=False) as bar:
-            info = await cluster.wait(job, Progress(bar).update)
+            info = await cluster.wait(job, Progress(bar).update, check=False)
     except CancelledError:
         note(keeps_running(job))
         raise
@@ -185,8 +183,7 @@ class Progress:
 
 
 def conclude(finished: FinishedRun, began: float) -> None:
-    """Print what the run has done. Raises ModelFailed unless it has succeeded, or if all its rows
-    have failed."""
+    """Print what the run has done. Raises ModelFailed unless it has succeeded."""
     info, report = finished
     document = _document(info, report, began) | {"note": info.note, "reason": info.reason}
     lines = _summary(info, report)
@@ -194,14 +191,6 @@ def conclude(finished: FinishedRun, began: float) -> None:
     _show_notes(info, report.notes if report else [])
     if info.state != "success":
         raise ModelFailed(f"job {info.job} {info.state}: {info.reason or 'no reason was given'}")
-    if info.errors:
-        text = (
-            f"job {info.job}: {info.errors} of {info.done} rows failed: the column `error` says why, and "
-            "--retry-errors scores them again"
-        )
-        if info.errors == info.done:
-            raise ModelFailed(text)
-        note(text)
 
 
 def _show_notes(info: JobInfo, of_splits: Sequence[DatasetNote]) -> None:
@@ -234,7 +223,7 @@ def _summary(info: JobInfo, report: DatasetReport | None) -> list[str]:
     rows = f"about {info.queries}" if info.queries > info.done and not has_succeeded else info.done
     facts = [f"{info.done - info.errors} of {rows} rows succeeded"] if info.done else []
     # The report of a run that ended before its commit has only what was planned.
-    if report is not None and (has_succeeded or report.failed):
+    if report is not None and (has_succeeded or report.failed or report.row_errors):
         files = f"{render.counted(report.scored, 'file')} scored, {report.unchanged} unchanged"
         files += f", {report.failed} failed" if report.failed else ""
         files += f", {render.counted(report.deleted, 'part')} deleted" if report.deleted else ""

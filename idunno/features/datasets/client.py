@@ -90,7 +90,7 @@ def _input_url(data: object) -> str:
 def refuse_options(given: Mapping[str, object]) -> None:
     """For an ordinary job. Raises InvalidArgument if one of these differs from its default."""
     for name, value in given.items():
-        if bool(value) != (name in ("delete", "escape_formulas")) or (name, value) == ("max_errors", 0):
+        if bool(value) != (name in ("delete", "escape_formulas")):
             raise InvalidArgument(f"`{name}` is only for dataset jobs: give `output` as {FOLDERS}")
 
 

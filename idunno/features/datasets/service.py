@@ -13,10 +13,10 @@ from idunno.coordinator.state_machine.schema.commands import SINCE
 from idunno.coordinator.state_machine.schema.dataset_commands import SubmitDataset
 from idunno.features.datasets.api import DATASET_REPORT, START_DATASET, GetReport, StartDataset
 from idunno.jobs import urls
-from idunno.jobs.datasets.outcome import errors_allowed
 from idunno.jobs.datasets.pieces import check_schema, options_of
 from idunno.jobs.datasets.selection import Selection
 from idunno.jobs.datasets.spec import DatasetReport, DatasetSpec, newest_option
+from idunno.jobs.error_limit import errors_allowed
 from idunno.models import options
 from idunno.scheduler.handlers.jobs import visible
 from idunno.wire.calls import Actor, Call, Empty, Registrar

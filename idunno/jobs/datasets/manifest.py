@@ -270,8 +270,13 @@ def failed_part(group: Part, file: Entry, error: str) -> Part:
     return Part(name, "pending", [file], group.model, group.options, error=error)
 
 
-def none_recent(manifest: Manifest) -> Manifest:
-    return replace(manifest, parts=[replace(one, is_recent=False) if one.is_recent else one for one in manifest.parts])
+def none_recent(manifest: Manifest, last: Manifest) -> Manifest:
+    """After a successful run, which has not judged the errors outside a Delta table's selection."""
+    unjudged = {part.name for part in last.parts if part.is_orphan and part.row_errors and last.is_delta}
+    parts = [
+        replace(one, is_recent=False) if one.is_recent and one.name not in unjudged else one for one in manifest.parts
+    ]
+    return replace(manifest, parts=parts)
 
 
 def all_pending(manifest: Manifest) -> Manifest:

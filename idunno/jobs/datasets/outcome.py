@@ -2,23 +2,21 @@
 
 from __future__ import annotations
 
-import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
-from fractions import Fraction
 from itertools import accumulate, islice
 from typing import Final, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
-from idunno.base.errors import InvalidArgument
 from idunno.base.text import one_line
 from idunno.jobs.datasets.delta import Bundle
 from idunno.jobs.datasets.manifest import REMOVED_MAX, Manifest, Part
 from idunno.jobs.datasets.notes import LEFT_OUT, Note, cause_of, with_count
 from idunno.jobs.datasets.selection import Selection
 from idunno.jobs.datasets.spec import DatasetNote, DatasetReport, DatasetSpec, FailedFile
+from idunno.jobs.error_limit import excess
 from idunno.jobs.store import Entry
 
 LIST_BYTES_MAX: Final = 10_000
@@ -110,31 +108,22 @@ def _recent(manifest: Manifest) -> list[Part]:
     return [part for part in manifest.parts if part.is_recent and part.state == "done" and not part.is_orphan]
 
 
-def errors_allowed(limit: int | str, rows: int) -> int:
-    """How many of these rows may fail by `--max-errors`. Raises InvalidArgument."""
-    match = re.fullmatch(r"(\d{1,15})|(100|\d{1,2}|\d{0,2}\.\d{1,12}) ?%", str(limit))
-    if match is None:
-        raise InvalidArgument(
-            f"--max-errors cannot be {str(limit)[:40]!r}: give a number of rows, or a share such as 0.5%"
-        )
-    return int(match[1] or Fraction(match[2]) * rows / 100)
-
-
 def excess_errors(manifest: Manifest, spec: DatasetSpec) -> str:
-    """Why row errors fail the run; "" if they do not. A long history must not hide a bad night."""
+    """Why row errors fail the run; "" if they do not. A long history must not hide a bad night, and
+    neither must a selection, unless no reader sees the parts of that night, as in a Delta table."""
     parts = _recent(manifest)
-    errors, rows = sum(part.row_errors for part in parts), sum(part.rows for part in parts)
-    if spec.max_errors is None or errors <= errors_allowed(spec.max_errors, rows):
-        return ""
-    return (
-        f"{errors:,} of {rows:,} new rows failed, but --max-errors is {spec.max_errors}: correct their "
-        "files, score them again with --retry-errors, or raise the limit"
-    )
+    if not manifest.is_delta:
+        going = {
+            part.name for part in obsolete_parts(manifest, Selection(spec, manifest.pulled_in), delete=spec.delete)
+        }
+        parts = [part for part in manifest.parts if part.is_recent and part.state == "done" and part.name not in going]
+    why = excess(spec.max_errors or 0, sum(part.row_errors for part in parts), sum(part.rows for part in parts))
+    return why and f"{why}: see the column `error`, and correct their files, use --retry-errors, or raise the limit"
 
 
-def with_notes(report: DatasetReport, manifest: Manifest, spec: DatasetSpec) -> DatasetReport:
+def with_notes(report: DatasetReport, manifest: Manifest) -> DatasetReport:
     """The report of a plan, with the notes and row errors of the recent parts."""
-    known = manifest.notes | {ROW_ERRORS: Note("0 rows failed", is_warning=spec.max_errors is None)}
+    known = manifest.notes | {ROW_ERRORS: Note("0 rows failed")}
     found, left_out = defaultdict[str, list[tuple[Part, int]]](list), cause_of(LEFT_OUT.text)
     for part in _recent(manifest):
         if part.row_errors:

@@ -42,7 +42,7 @@ class DatasetSpec(msgspec.Struct, AsDataclass, frozen=True, kw_only=True, omit_d
     delete: bool = True  # parts whose inputs are gone
     share_results: bool = False  # more users may read the output than the input
     retain: str = ""  # how long the finished job is kept, as in "7d"; "": as the cluster says. Its output stays
-    max_errors: int | str | None = None  # more row errors fail the run: a count, or a share as in "0.5%"
+    max_errors: int | str | None = None  # more row errors fail the run: a count, or a share as in "0.5%"; None: 0
     include: tuple[str, ...] = ()  # glob patterns
     exclude: tuple[str, ...] = ()
     where: tuple[str, ...] = ()  # conditions on partition keys

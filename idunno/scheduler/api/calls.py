@@ -305,6 +305,7 @@ class Submit(msgspec.Struct, frozen=True):
     options: bytes = b""  # models/options.py; see SUBMIT_WITH_OPTIONS
     kept_ms: int = 0  # 0: the cluster's retention; needs state machine version 7
     application: bool = False  # `model` names one, as GET_PIPELINE has said
+    max_errors: str = "0"  # jobs/error_limit.py; it applies from state machine version 12 on
 
 
 class TaskCounts(msgspec.Struct, AsDataclass, frozen=True):

@@ -24,6 +24,7 @@ from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import JobRecord, TaskRecord
 from idunno.coordinator.state_machine.state.ledger import FINISHED
 from idunno.formats.members import SHARD
+from idunno.jobs.error_limit import LIMIT_SINCE
 from idunno.models import options
 from idunno.scheduler.api.applications import GET_PIPELINE, FoundPipeline, GetPipeline
 from idunno.scheduler.api.calls import (
@@ -137,6 +138,7 @@ class JobCalls(Handlers):
             kept_ms=request.kept_ms,
             # The error file of an OpenAI batch is made from its input.
             drops_input=is_upgraded and options.decode(request.options).batch is None,
+            max_errors=request.max_errors if machine.roster.machine_version >= LIMIT_SINCE else "",
         )
         await self._cluster.propose(command, actor=call.actor, request=request.job, timeout_s=left_s(call))
         return await self._read(call, request.job)

@@ -56,7 +56,7 @@ async def commit_run(run: Run) -> CommitDataset:
             await run.output.withdraw(marker)
             raise Conflict(f"another run has begun to write {run.spec.output}")
     report = outcome.report_of(msgspec.json.decode(run.dataset.report, type=DatasetReport), failed, deleted)
-    report = await offload(lambda: outcome.with_notes(report, manifest, run.spec))
+    report = await offload(lambda: outcome.with_notes(report, manifest))
     return CommitDataset(job, run.node, run.lease.task, msgspec.json.encode(report), error)
 
 

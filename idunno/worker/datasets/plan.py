@@ -78,10 +78,10 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
     staged = await offload(lambda: manifests.staged_files(output.values()))
     has_work = plan.splits or plan.report.deleted or plan.report.failed or staged or _knows_more(plan.manifest, last)
     if found.is_settled and not has_work and not await offload(lambda: outcome.excess_errors(plan.manifest, spec)):
-        report = await offload(lambda: outcome.with_notes(plan.report, plan.manifest, spec))
+        report = await offload(lambda: outcome.with_notes(plan.report, plan.manifest))
         return replace(done, report=msgspec.json.encode(report))
-    if found.has_succeeded and plan.report.scored:
-        plan = plan._replace(manifest=await offload(lambda: manifests.none_recent(plan.manifest)))
+    if last is not None and found.has_succeeded and plan.report.scored:
+        plan = plan._replace(manifest=await offload(lambda: manifests.none_recent(plan.manifest, last)))
     await check_gone(run, plan.manifest, planner.dropped)
     await run.output.delete([*staged, *filter(None, [output.get(SUCCESS)])])
     checked_part = "" if draft.manifest.is_fixed and found.has_succeeded else plan.part_to_check()

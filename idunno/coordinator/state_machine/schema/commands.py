@@ -328,6 +328,7 @@ class SubmitJob(Record, frozen=True, tag="submit-job"):
     kept_ms: int = 0  # 0: the cluster's retention; these only from state machine version 7 on
     drops_input: bool = False
     application: bool = False  # `model` names one
+    max_errors: str = ""  # as in JobRecord; only from state machine version 12 on
 
 
 class SubmitRequest(Record, frozen=True, tag="submit-request"):

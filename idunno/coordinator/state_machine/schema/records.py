@@ -470,6 +470,7 @@ class JobRecord(Record, frozen=True):
     input_dropped: bool = False
     # Then `model` is the one of its models under which it queues; from state machine version 7 on.
     application: Pipeline | None = None
+    max_errors: str = ""  # jobs/error_limit.py; "": no limit. Written from state machine version 12 on
 
 
 def target_of(job: JobRecord) -> str:

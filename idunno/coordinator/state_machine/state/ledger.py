@@ -61,6 +61,7 @@ from idunno.coordinator.state_machine.state.job_tasks import (
     job_rows,
     task_count,
 )
+from idunno.jobs.error_limit import errors_allowed, excess
 from idunno.jobs.pipeline import Pipeline
 
 JOBS_MAX: Final = 100_000
@@ -289,6 +290,7 @@ class Ledger:
             )
         if not 1 <= len(command.input_kind) <= KIND_CHARACTERS_MAX:
             raise InvalidArgument(f"{command.input_kind[:80]!r} is not a kind of input")
+        errors_allowed(command.max_errors or 0, 0)
         record = JobRecord(
             job=command.job,
             client=client,
@@ -306,6 +308,7 @@ class Ledger:
             submitted_ms=now_ms,
             kept_ms=kept_ms,
             drops_input=command.drops_input,
+            max_errors=command.max_errors,
             options=command.options,
         )
         return self.add(record)
@@ -569,12 +572,13 @@ class Ledger:
     def _finish_if_done(self, entry: JobEntry, now_ms: int) -> None:
         if entry.ready:
             return
-        if not entry.failed:
-            self.finish(entry, "success", "", now_ms)
-            return
-        first = entry.task(entry.states.find(FAILED))
-        reason = f"{entry.failed} of {entry.tasks} tasks failed: {first.attempts[-1].error}"
-        self.finish(entry, "failed", reason, now_ms)
+        if entry.failed:
+            first = entry.task(entry.states.find(FAILED))
+            reason = f"{entry.failed} of {entry.tasks} tasks failed: {first.attempts[-1].error}"
+        else:
+            limit = entry.record.max_errors
+            reason = limit and excess(limit, entry.errors, entry.record.queries)
+        self.finish(entry, "failed" if reason else "success", reason, now_ms)
 
     def finish(self, entry: JobEntry, state: str, reason: str, now_ms: int) -> None:
         entry.record = msgspec.structs.replace(entry.record, state=state, reason=reason, finished_ms=now_ms, plan=b"")

@@ -83,7 +83,7 @@ class Tables:
         async with self._clients.cluster_of(user) as cluster:
             with suppress(TimeoutError):
                 async with asyncio.timeout(WAIT_S):
-                    finished = await cluster.wait(job)
+                    finished = await cluster.wait(job, check=False)
             info = finished or await cluster.job(job)
             hide = await stage_hider(request, cluster, info)
             if finished is not None:

@@ -114,14 +114,6 @@ def test_a_failed_run_names_its_folder_and_files(idunno, ends):
     assert DATASET.output in idunno("results", job, "--format", "csv").error
 
 
-@pytest.mark.parametrize(("errors", "status"), [(1, 0), (10, 1)])
-def test_row_errors_fail_the_command_only_if_no_row_succeeds(idunno, ends, errors, status):
-    ends(errors=errors)
-    outcome = idunno(*INFER)
-    assert outcome.status == status
-    assert f"{errors} of 10 rows failed" in outcome.err
-
-
 def test_a_dry_run_lists_what_would_happen(idunno, ends):
     ends(scored=1, scored_files=["a.csv"], deleted=1, deleted_parts=["b.parquet"])
     assert idunno.ok(*INFER, "--dry-run").out.startswith("score  a.csv\ndelete  b.parquet\ndry run: 1 file to score")

@@ -48,7 +48,7 @@ def test_a_job_that_failed_still_leaves_what_it_has_and_ends_with_1(
     outcome = idunno("infer", "digits", str(images), "--output", str(tmp_path / "o"), "--json")
     assert outcome.status == 1
     assert (outcome.json["succeeded"], outcome.json["failed"], outcome.json["tasks"]) == (3, 2, 2)
-    assert "1 task failed, 3 of 5 rows processed): task 1 failed 3 times: n1: out of memory" in outcome.error
+    assert "(3 of 5 rows processed): task 1 failed 3 times: n1: out of memory" in outcome.error
     assert len((tmp_path / "o").read_text().splitlines()) == 5
 
 
@@ -146,11 +146,11 @@ def test_results_say_what_failed_and_end_with_1_where_nothing_succeeded(idunno: 
         assert len((tmp_path / "o").read_text().splitlines()) == 2
 
 
-@pytest.mark.parametrize(("done", "status"), [(1, 0), (0, 1)])
-def test_results_of_a_cancelled_job_are_what_there_is(idunno: Terminal, done: int, status: int) -> None:
+@pytest.mark.parametrize("done", [1, 0])
+def test_results_of_a_cancelled_job_are_what_there_is(idunno: Terminal, done: int) -> None:
     idunno.fake.world.jobs["j"] = job_info("j", "cancelled", 4, done, reason="cancelled by ann")
     outcome = idunno("results", "j")
-    assert (outcome.status, len(outcome.out.splitlines())) == (status, 4)
+    assert (outcome.status, len(outcome.out.splitlines())) == (1, 4)
     assert f"job j cancelled ({done} of 4 rows processed): cancelled by ann" in outcome.err
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from idunno.base.errors import InvalidArgument
 from idunno.jobs.datasets.notes import CAUSES_MAX, LEFT_OUT, Notes
-from idunno.jobs.datasets.outcome import errors_allowed
+from idunno.jobs.error_limit import errors_allowed
 from idunno.models.columns import new_categories
 
 
