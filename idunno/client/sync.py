@@ -270,6 +270,7 @@ class Cluster(_Mirror[api.Cluster]):
         *,
         keep: str | Sequence[str] = (),
         keep_all: bool = False,
+        drop: str | Sequence[str] = (),
         on_error: Literal["raise", "column"] = "raise",
         sample: Any = None,
         schema: Any = None,
@@ -288,9 +289,9 @@ class Cluster(_Mirror[api.Cluster]):
         outputs, give a `sample` of input rows, or their types as `schema`. A rejected row
         raises, or with `on_error="column"` gets its reason in the column `error`. All rows go
         to `version`, by default the one that serves now; once it is replaced, calls raise
-        Conflict. A model whose rows interact needs `per_partition`, which makes each partition
-        one request. A request is retried for `retry_s`. `keep`, `keep_all`, `column` and
-        `params` are as in `infer`.
+        Conflict. DataFrame code without `batch = true`, and a model whose rows interact, need
+        `per_partition`, which makes each partition one request. A request is retried for `retry_s`.
+        `keep`, `keep_all`, `drop`, `column` and `params` are as in `infer`.
 
         With `local`, each process that calls it fetches the version once and runs it itself,
         outside the sandbox and with its own packages, also after another deploy. A version that can
@@ -303,7 +304,7 @@ class Cluster(_Mirror[api.Cluster]):
         """
         if trust and not local:
             raise InvalidArgument("trust is only for local=True: in the cluster, every model runs in its sandbox")
-        chosen = checked_options(keep, keep_all, column, params, on_error, per_partition)
+        chosen = checked_options(keep, keep_all, drop, column, params, on_error, per_partition)
         plan = self._thread.run(make_plan(self._original, model, version, chosen, on_error, per_partition, retry_s))
         backend: Backend = Remote(Cluster(self._address))
         if local:

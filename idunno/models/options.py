@@ -38,13 +38,26 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     batch: BatchOptions | None = None
     typed: bool = False  # the outputs go to an application, and keep the types that JSON lacks
     names: tuple[str, ...] = ()  # for jobs: the columns of a text file or sheet that has no header
+    drop: tuple[str, ...] = ()  # for jobs: the input columns that the model does not get, unless it declares them
 
     @property
     def keeps_columns(self) -> bool:
         return self.keep_all or bool(self.keep)
 
 
+class _KeepingOptions(Options, frozen=True):
+    """As they travel with kept columns. Up to 0.8.0 these were dropped, which is the default here.
+    So a node of 0.8.0 refuses the options if it would give the model other columns."""
+
+    drop: tuple[str, ...] | None = None  # type: ignore[assignment]
+
+
 NO_OPTIONS: Final = Options()
+
+
+def columns(names: str | Sequence[str]) -> tuple[str, ...]:
+    """The value of `Options.keep` or `Options.drop`."""
+    return (names,) if isinstance(names, str) else tuple(dict.fromkeys(names))
 
 
 def checked_names(names: str | Sequence[str]) -> tuple[str, ...]:
@@ -71,6 +84,9 @@ def split_kind(kind: str) -> tuple[str, tuple[str, ...]]:
 
 def encode(options: Options) -> bytes:
     """Empty for the defaults. Raises InvalidArgument, TooLarge."""
+    if options.keep:
+        drop = None if set(options.drop) == set(options.keep) else options.drop
+        options = _KeepingOptions(**msgspec.structs.asdict(options) | {"drop": drop})
     try:
         content = b"" if options == NO_OPTIONS else msgspec.json.encode(options, order="sorted")
     except (TypeError, ValueError, RecursionError) as error:
@@ -88,6 +104,9 @@ def with_typed(content: bytes) -> bytes:
 def decode(content: bytes) -> Options:
     """Raises InvalidArgument."""
     try:
-        return msgspec.json.decode(content, type=Options) if content else NO_OPTIONS
+        found = msgspec.json.decode(content, type=Options) if content else NO_OPTIONS
+        if found.keep and msgspec.json.decode(content, type=_KeepingOptions).drop is None:
+            return msgspec.structs.replace(found, drop=found.keep)
+        return found
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise InvalidArgument(f"the options are not valid: {error}") from error

@@ -83,13 +83,19 @@ def lake(spark, tmp_path_factory):
     table.write.partitionBy("day").parquet(f"{folder}/in")
     table.drop("day").limit(0).write.parquet(f"{folder}/in/day=0")
     (folder / "double.py").write_text(MODEL)
+    (folder / "double.toml").write_text("batch = true\n")
     with nodes.running(1) as running, idunno.connect(running.directory) as client:
         running.command("deploy", "double", str(folder / "double.py"))
         url = f"file://{folder}/"
         client.add_location(url, write=url)
         for suffix in ("parquet", "csv", "jsonl"):
             job = client.infer(
-                "double", f"{url}in/", output=f"{url}{suffix}/", keep=["id", "seen", "price"], format=suffix
+                "double",
+                f"{url}in/",
+                output=f"{url}{suffix}/",
+                keep=["id", "seen", "price"],
+                format=suffix,
+                max_errors=len(BAD),
             )
             info = job.wait()
             assert (info.state, info.errors) == ("success", len(BAD)), (info.reason, job.report())

@@ -119,7 +119,7 @@ def test_one_bad_image_among_good_ones_costs_one_query(cluster: Cluster, tmp_pat
         for name in names[5:]:
             mixed.writestr(name, good.read(name))
     out = tmp_path / "out.jsonl"
-    about = cluster.json("infer", "digits", str(archive), "--output", str(out))
+    about = cluster.json("infer", "digits", str(archive), "--output", str(out), "--max-errors", "10%")
     assert (about["queries"], about["succeeded"], about["failed"]) == (10, 9, 1)
     answers = [json.loads(line) for line in out.read_text().splitlines()]
     assert [answer["query"] for answer in answers] == [*names[:5], "images/bad.png", *names[5:]]
@@ -145,7 +145,7 @@ def test_wrong_shapes_are_told_row_by_row(cluster: Cluster, tmp_path: Path) -> N
     np.save(tmp_path / "wrong.npy", np.zeros((3, 7), dtype=np.float32))
     out = tmp_path / "out.jsonl"
     error = fails(cluster, "infer", "digits", str(tmp_path / "wrong.npy"), "--output", str(out))
-    assert "3 of 3 rows failed: 3x has shape [7]" in error
+    assert "3 of 3 rows failed, but --max-errors is 0: 3x has shape [7]" in error
     assert [json.loads(line)["query"] for line in out.read_text().splitlines()] == [0, 1, 2]
 
 

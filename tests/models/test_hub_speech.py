@@ -152,7 +152,9 @@ def test_a_folder_of_recordings_is_a_job(client, cluster, tmp_path):
     files = {f"a.{suffix}": recording(say(SENTENCES[0]), suffix, 48_000, "stereo") for suffix in CODECS}
     folder = write(tmp_path / "recordings", files | {"bad.mp3": b"junk", "notes.txt": "", ".DS_Store": ""})
     with idunno.connect(cluster.environment()["IDUNNO_CLUSTER"]) as connection:
-        rows = connection.infer("whisper", folder, params={"language": "en"}).to_pandas().set_index("query")
+        rows = (
+            connection.infer("whisper", folder, params={"language": "en"}, max_errors=1).to_pandas().set_index("query")
+        )
         (alone,) = connection.predict("whisper", folder / "a.mp3", params={"language": "en"}).outputs
     assert sorted(rows.index) == sorted([*files, "bad.mp3"])
     assert all("market" in rows.text[name] for name in files)

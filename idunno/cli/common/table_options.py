@@ -59,8 +59,15 @@ column_option: Final = click.option(
 )
 _keep: Final = partial(click.option, "--keep", multiple=True, callback=_columns, metavar="COL[,COL]")
 keep_options: Final = together(
-    _keep(help="Repeat these input columns in the table. The model gets them only if it declares them."),
-    click.option("--keep-all", is_flag=True, help="Repeat all input columns in the table. The model gets them too."),
+    _keep(help="Repeat these input columns in the table."),
+    click.option("--keep-all", is_flag=True, help="Repeat all input columns in the table."),
+    click.option(
+        "--drop",
+        multiple=True,
+        callback=_columns,
+        metavar="COL[,COL]",
+        help="Hide these columns from a model that does not declare them.",
+    ),
 )
 kept_option: Final = _keep(help="Repeat only these of the job's kept columns in the table.")
 names_option: Final = click.option(

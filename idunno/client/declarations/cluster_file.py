@@ -184,6 +184,8 @@ class _LocationEntry(msgspec.Struct, frozen=True):
 class _ScheduleEntry(DatasetSpec, frozen=True, kw_only=True):
     """The keys are the options of `idunno schedule add`."""
 
+    drop: tuple[str, ...] = ()
+    delete: bool | None = None  # type: ignore[assignment]
     cron: str
     timezone: str = "UTC"
     params_json: str = ""  # in place of `params`, since TOML has no null
@@ -296,7 +298,12 @@ def location_fields(location: Location) -> dict[str, Any]:
 
 def schedule_fields(spec: ScheduleSpec) -> dict[str, Any]:
     """Its keys in the file."""
-    fields = given_fields(spec.dataset) | {"cron": spec.cron}
+    run = spec.dataset
+    fields = given_fields(run) | {"drop": run.dropped, "delete": run.delete, "cron": spec.cron}
+    if not run.dropped:
+        del fields["drop"]
+    if fields.pop("refuses_deletion", False):
+        del fields["delete"]
     if spec.time_zone != "UTC":
         fields["timezone"] = spec.time_zone
     if _has_null(spec.dataset.params):
@@ -417,7 +424,7 @@ def _locations(given: Any) -> dict[str, Location]:
 def _schedule(name: str, given: Any) -> ScheduleSpec:
     where = f"schedules.{check_label('schedule', name)}"
     entry = _struct(given, _ScheduleEntry, where)
-    fields = {key: getattr(entry, key) for key in DatasetSpec.__struct_fields__}
+    fields = {key: getattr(entry, key) for key in DatasetSpec.__struct_fields__ if key in given}
     try:
         next_due_ms(entry.cron, entry.timezone, 0)  # report what the cluster would reject before anything changes
         if entry.dry_run:

@@ -14,7 +14,7 @@ from idunno.client.declarations.cluster_file import ClusterFile, location_fields
 from idunno.client.declarations.steps import Change, Step, differences
 from idunno.features.locations.api import LocationList
 from idunno.features.schedules.api import ScheduleList
-from idunno.features.schedules.client import put_schedule
+from idunno.features.schedules.client import continuing, put_schedule
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.jobs.urls import contains
 
@@ -71,7 +71,8 @@ def _schedule_steps(
             else:
                 step = info.reason or f"`idunno schedule resume {info.name}` continues it"
                 log.warning("schedule %s stays paused: %s", info.name, step)
-    for name, spec in file.schedules.items():
+    for name, declared in file.schedules.items():
+        spec = continuing(declared, listed.schedules)
         if what := differences(there.get(name, {}), schedule_fields(spec)):
             application = application_named(spec.dataset.model, models, applications)
             if application not in applications and spec.dataset.model not in models:

@@ -50,7 +50,6 @@ class Predictor:
 
         if sample is not None and schema is not None:
             raise InvalidArgument("give either a sample or a schema")
-        scoring.warn_of_withheld(plan)
         if sample is None:
             return cls(backend, plan, None if schema is None else forms.of_schema(schema))
         partition = partition_of(sample)

@@ -204,6 +204,7 @@ class Jobs(Base):
         sent: Callable[[int, int], None] | None = None,
         keep: str | Sequence[str] = (),
         keep_all: bool = False,
+        drop: str | Sequence[str] = (),
         column: str = "",
         names: Sequence[str] = (),
         params: Mapping[str, Any] | None = None,
@@ -220,7 +221,7 @@ class Jobs(Base):
         all: bool = False,
         retry_errors: bool = False,
         dry_run: bool = False,
-        delete: bool = True,
+        delete: bool | None = None,
         share_results: bool = False,
         include: str | Sequence[str] = (),
         exclude: str | Sequence[str] = (),
@@ -244,8 +245,8 @@ class Jobs(Base):
         database with an SQL `query`. This machine reads it, with its own credentials, and calls
         `received(done, total)` with the bytes read; `total` is 0 if it is not known.
 
-        `keep` names the input columns that `to_pandas`, `to_arrow` and `save` repeat. The model
-        gets them only if it declares them. `keep_all` keeps all, and withholds none.
+        `keep` names the input columns that `to_pandas`, `to_arrow` and `save` repeat, and
+        `keep_all` keeps all. `drop` hides columns from a model that does not declare them.
         `column` holds the texts, images or recordings. `params` are passed to the model.
         `names` are the columns of a text file or sheet that has no header.
         `columnar` stores the results as columns, from which a table is made several times faster;
@@ -264,9 +265,10 @@ class Jobs(Base):
         and `escape_formulas` is as in `save_results`. `schema` has the types of input columns and
         outputs: bool, int64, float64, string, date (for inputs), TYPE[] or TYPE[N]. `per_file`
         gives the model each file as a whole. `all` scores every file again, and `retry_errors` the
-        rows with errors. A `dry_run` only makes the job's `report`. `delete=False` keeps parts
-        whose inputs are gone. `share_results` allows an output that more users can read than the
-        input. `include` and `exclude` are glob patterns of files, and `where` has conditions on
+        rows with errors. A `dry_run` only makes the job's `report`. If input files are gone, the
+        run is refused, unless `delete` says whether their results go or stay. `share_results`
+        allows an output that more users can read than the input.
+        `include` and `exclude` are glob patterns of files, and `where` has conditions on
         partition keys, as "day>=2026-01-01". `keep_history` leaves the results of earlier model
         versions. `check_paths` notices changes to the files that the paths in `column` name.
 
@@ -302,7 +304,8 @@ class Jobs(Base):
             spec = datasets.spec_of(
                 model, data, output, names=names, params=params, retain=retain, max_errors=max_errors, **dataset
             )
-            await job_target(self, model, self._deadline())
+            target = await job_target(self, model, self._deadline())
+            spec = msgspec.structs.replace(spec, drop=await target.supported_drop(spec.keep, options.columns(drop)))
             return Job(self, await datasets.start(self, spec))
         datasets.refuse_options(dataset)
         errors_allowed(limit := "0" if max_errors is None else str(max_errors), 0)  # before the upload
@@ -312,7 +315,7 @@ class Jobs(Base):
         if kept_ms:
             await self._check_upgraded(7, "a job's own retention")
         deadline = self._deadline(TRANSFER_S)
-        kept = (keep,) if isinstance(keep, str) else tuple(dict.fromkeys(keep))
+        kept = options.columns(keep)
         if kept and keep_all:
             raise InvalidArgument("give either the columns to keep, or keep all")
         chosen = Options(dict(params or {}), column, kept, keep_all, columnar or keep_all or bool(kept), names=header)
@@ -330,6 +333,7 @@ class Jobs(Base):
         elif is_file(data):
             source = path_of(data)
         target = await job_target(self, model, deadline)
+        chosen = msgspec.structs.replace(chosen, drop=await target.supported_drop(kept, options.columns(drop)))
         if column and (signature := await target.signature()) and takes_media(signature) and not signature.stepwise:
             await self._check_upgraded(8, "a column of images or files")
         if params:
@@ -544,7 +548,8 @@ async def _open_input(target: JobTarget, data: Any, chosen: Options) -> tuple[IO
     signature = await target.signature()
     if (documents := await asyncio.to_thread(documents_of, data, signature)) is not None:
         if chosen.columnar:
-            chosen = msgspec.structs.replace(chosen, column=TEXT_COLUMN, keep=chosen.keep or (FILE_COLUMN,))
+            kept = chosen.keep or (FILE_COLUMN,)
+            chosen = msgspec.structs.replace(chosen, column=TEXT_COLUMN, keep=kept, drop=kept)
         return await asyncio.to_thread(pack_documents, documents, named=chosen.columnar), "jsonl", chosen
     if is_path:
         return *await asyncio.to_thread(open_path, Path(data), any_files=takes_files(signature)), chosen

@@ -7,12 +7,13 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from idunno.base.errors import NotFound
+from idunno.base.errors import Incompatible, NotFound
 from idunno.base.ids import APPLICATION_PREFIX
 from idunno.client import compat
 from idunno.client.connection.base import Base, Deadline
 from idunno.client.serving.failures import check_deployed
 from idunno.client.serving.signatures import stored_signature
+from idunno.jobs.datasets.spec import DROP_OPTION, DROP_SINCE
 from idunno.jobs.pipeline import Pipeline, Step, params_by_step
 from idunno.models import parameters
 from idunno.models.signature import Signature, declared_columns
@@ -55,6 +56,20 @@ class JobTarget(NamedTuple):
                 signature, inputs=signature.inputs + other.inputs, schema=signature.schema + declared_columns(other)
             )
         return signature
+
+    async def supported_drop(self, keep: tuple[str, ...], drop: tuple[str, ...]) -> tuple[str, ...]:
+        """Workers of 0.8.0 drop the kept columns, so all must do that until the cluster is
+        upgraded. Raises Incompatible if the model could notice."""
+        try:
+            if set(drop) != set(keep):
+                await self.client._check_upgraded(DROP_SINCE, DROP_OPTION)
+        except Incompatible:
+            from idunno.jobs.datasets.pieces import may_read  # it would slow every command
+
+            if drop or any(may_read(signature, keep) for signature in await self.reader_signatures()):
+                raise
+            return keep
+        return drop
 
     async def check_params(self, params: Mapping[str, Any]) -> None:
         """As far as the stored signatures tell. Raises InvalidArgument."""

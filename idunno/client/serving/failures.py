@@ -117,23 +117,26 @@ def check_succeeded(job: FinishedJob, advice: str = "") -> None:
     if job.queries and job.dataset is None:
         is_partial = job.done < job.queries
         progress = f" ({job.done} of {job.queries} rows processed)" if is_partial else ""
-        why += (f": {_reasons(job)}" if job.failures and not is_partial else "") + advice
+        why += ("" if is_partial else _reasons(job)) + advice
     raise ModelFailed(f"job {job.job} {job.state}{progress}: {why}")
 
 
 def failure_text(job: FinishedJob) -> str:
     """`3 of 5 rows failed: 2x has shape [65], ...; 1x is not an image ...`."""
     text = f"{job.failed} of {job.queries} rows failed"
-    return f"{text}: {_reasons(job)}" if job.failures else text
+    return text + _reasons(job)
 
 
 def _reasons(job: FinishedJob) -> str:
+    """What follows a text about the failed rows."""
+    if not job.failures:
+        return ""
     reasons = [f"{failure.queries}x {shortened(failure.error)}" for failure in job.failures]
     if len(reasons) > REASONS_SHOWN:
         others = len(reasons) - REASONS_SHOWN + 1
         reasons[-others:] = [f"{others} other reasons"]
     counted = sum(failure.queries for failure in job.failures)
-    return (f"of the first {counted} of them: " if counted < job.failed else "") + "; ".join(reasons)
+    return (f", of the first {counted} of them: " if counted < job.failed else ": ") + "; ".join(reasons)
 
 
 def shortened(reason: str, most: int = REASON_CHARS) -> str:

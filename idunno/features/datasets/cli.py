@@ -62,11 +62,9 @@ dataset_options: Final = together(
         "--check-paths", is_flag=True, help="Dataset: also score parts whose --column names a file that has changed."
     ),
     click.option(
-        "--no-delete",
-        "delete",
-        is_flag=True,
-        callback=lambda context, option, is_given: not is_given,
-        help="Dataset: keep the parts whose input files are gone.",
+        "--delete/--no-delete",
+        default=None,
+        help="Dataset: delete or keep the results of input files that are gone. [default: refuse]",
     ),
     click.option(
         "--share-results", is_flag=True, help="Dataset: allow an output that more users can read than the input."
@@ -81,6 +79,7 @@ class JobOptions(TypedDict):
     batch_size: int | None
     keep: list[str]
     keep_all: bool
+    drop: list[str]
     column: str
     names: list[str]
     params: dict[str, Any]
@@ -95,7 +94,7 @@ class JobOptions(TypedDict):
     retry_errors: bool
     check_paths: bool
     max_errors: str | None
-    delete: bool
+    delete: bool | None
     share_results: bool
 
 
@@ -107,7 +106,9 @@ def refuse_options() -> None:
         if is_given and isinstance(option, click.Option) and (option.help or "").startswith(DATASET_HELP):
             from idunno.features.datasets.client import FOLDERS
 
-            raise usage(f"{option.opts[0]} is only for dataset jobs: give --output {FOLDERS}")
+            raise usage(
+                f"{'/'.join(option.opts + option.secondary_opts)} is only for dataset jobs: give --output {FOLDERS}"
+            )
 
 
 class FinishedRun(NamedTuple):

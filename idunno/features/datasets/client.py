@@ -38,6 +38,8 @@ def spec_of(
     output: object,
     *,
     keep: str | Sequence[str] = (),
+    drop: str | Sequence[str] = (),
+    delete: bool | None = None,
     names: Sequence[str] = (),
     params: Mapping[str, Any] | None = None,
     schema: Mapping[str, str] | None = None,
@@ -50,7 +52,7 @@ def spec_of(
         raise InvalidArgument(f"the output of a dataset job is a folder, with its final slash: give {FOLDERS}")
     if format not in ("", "parquet", "csv", "jsonl", "delta"):
         raise InvalidArgument(f"a dataset job cannot write {format}: choose parquet, csv, jsonl or delta")
-    if unknown := sorted(fields.keys() - set(DatasetSpec.__struct_fields__)):
+    if unknown := sorted(fields.keys() - (set(DatasetSpec.__struct_fields__) - {"refuses_deletion"})):
         raise InvalidArgument(f"a dataset job has no option {unknown[0]}: see `idunno docs datasets`")
     if isinstance(fields.get("max_errors"), int | float):  # so that 5 and "5" are the same schedule
         fields["max_errors"] = str(fields["max_errors"])
@@ -59,7 +61,10 @@ def spec_of(
         "model": model,
         "input": _input_url(data),
         "output": canonical(output),
-        "keep": (keep,) if isinstance(keep, str) else tuple(dict.fromkeys(keep)),
+        "keep": options.columns(keep),
+        "drop": options.columns(drop),
+        "delete": True if delete is None else delete,
+        "refuses_deletion": delete is None,
         "names": options.checked_names(names),
         "params": options.decode(options.encode(options.Options(dict(params or {})))).params,
         "schema": schema or {},
@@ -90,7 +95,7 @@ def _input_url(data: object) -> str:
 def refuse_options(given: Mapping[str, object]) -> None:
     """For an ordinary job. Raises InvalidArgument if one of these differs from its default."""
     for name, value in given.items():
-        if bool(value) != (name in ("delete", "escape_formulas")):
+        if bool(value) != (name == "escape_formulas") or (name, value) == ("delete", False):
             raise InvalidArgument(f"`{name}` is only for dataset jobs: give `output` as {FOLDERS}")
 
 

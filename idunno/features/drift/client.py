@@ -40,7 +40,7 @@ def profile_of(
             copy.flush()
             table = copy.name
         rules = rules_of(signature)
-        source = open_source(os.fspath(table), kind, rules=rules, signature=signature, options=Options(keep=exclude))
+        source = open_source(os.fspath(table), kind, rules=rules, signature=signature, options=Options(drop=exclude))
         stack.enter_context(closing(source))
         total = source.count()
         rows, errors = _sample(source, total, signature)

@@ -7,12 +7,10 @@ from datetime import timedelta
 from typing import Any, TypedDict, Unpack
 
 import msgspec
+from msgspec.structs import replace
 
-from idunno.base.errors import IdunnoError
-from idunno.base.text import join_notes
 from idunno.client import compat
 from idunno.client.connection.base import Base, log, new_request
-from idunno.client.jobs.targets import job_target
 from idunno.features.datasets.client import check_supported, spec_of
 from idunno.features.schedules.api import (
     ACCEPT_SCHEDULE,
@@ -29,7 +27,6 @@ from idunno.features.schedules.api import (
     ScheduleSpec,
 )
 from idunno.features.schedules.core.cron import step_note
-from idunno.jobs.datasets.pieces import options_of
 from idunno.scheduler.api.calls import GET_JOB, GetJob, JobInfo
 from idunno.wire.calls import Empty, Method
 
@@ -40,6 +37,7 @@ class DatasetOptions(TypedDict, total=False):
     batch_size: int
     keep: str | Sequence[str]
     keep_all: bool
+    drop: str | Sequence[str]
     column: str
     names: Sequence[str]
     params: Mapping[str, Any] | None
@@ -51,7 +49,7 @@ class DatasetOptions(TypedDict, total=False):
     all: bool
     retry_errors: bool
     dry_run: bool
-    delete: bool
+    delete: bool | None
     share_results: bool
     max_errors: int | str | None
     include: str | Sequence[str]
@@ -83,7 +81,7 @@ class Schedules(Base):
         >>> await cluster.add_schedule("day", "iris", "sdfs:in/", output="sdfs:out/", cron="@daily")
         """
         spec = ScheduleSpec(name=name, dataset=spec_of(model, data, output, **options), cron=cron, time_zone=time_zone)
-        return await put_schedule(self, spec)
+        return await put_schedule(self, continuing(spec, await self.schedules()))
 
     async def schedules(self) -> list[ScheduleInfo]:
         """List your schedules with their last and next runs. Admins see all.
@@ -137,29 +135,21 @@ class Schedules(Base):
         await _call(self, REMOVE_SCHEDULE, ByName(name))
 
 
+def continuing(spec: ScheduleSpec, stored: Sequence[ScheduleSpec]) -> ScheduleSpec:
+    """A schedule of 0.8.0 or earlier hides its kept columns and deletes results without an option
+    for either. It goes on so when it is declared again, until `keep` or `drop` changes."""
+    new, old = spec.dataset, next((one.dataset for one in stored if one.name == spec.name), None)
+    if old is None or old.drop is not None or set(new.keep) != set(old.keep) or new.drop not in ((), new.keep):
+        return spec
+    return replace(spec, dataset=replace(new, drop=None, refuses_deletion=new.refuses_deletion and not old.delete))
+
+
 async def put_schedule(client: Base, spec: ScheduleSpec) -> ScheduleInfo:
     await check_supported(client, spec.dataset)
     info = await _call(client, ADD_SCHEDULE, AddSchedule(spec))
     if note := step_note(spec.cron):
         log.warning("schedule %s: %s", spec.name, note)
-    await _warn_of_withheld(client, spec)
     return info
-
-
-async def _warn_of_withheld(client: Base, spec: ScheduleSpec) -> None:
-    """Its runs say so too, but nobody may be watching them."""
-    if not spec.dataset.keep:
-        return
-    from idunno.jobs.withheld import withheld_note  # it would slow every command
-
-    try:
-        target = await job_target(client, spec.dataset.model, client._deadline())
-        signatures = await target.reader_signatures()
-    except IdunnoError as error:  # the schedule is stored all the same
-        log.info("schedule %s: its kept columns are not checked before its first run: %s", spec.name, error)
-        return
-    if note := join_notes(*(withheld_note(one, options_of(spec.dataset)) for one in signatures)):
-        log.warning("schedule %s: %s", spec.name, note)
 
 
 async def _call[Q: msgspec.Struct, A: msgspec.Struct](client: Base, method: Method[Q, A], request: Q) -> A:

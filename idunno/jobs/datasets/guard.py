@@ -1,7 +1,8 @@
 """Refuses a plan that would lose good results without a reason.
 
-A result may go if its input is gone or has changed, if the model or an option has changed, or with
-`--all`. One that the run makes again, with the same model from the same rows, is not lost.
+A selected result may go if its input has changed, if the model or an option has changed, or with
+`--all`. If its input is gone, it needs `--delete`. One that the run makes again, with the same
+model from the same rows, is not lost.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from idunno.jobs.datasets.reuse import Earlier, covered_inputs, stem_of
 from idunno.jobs.datasets.selection import Selection
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.jobs.store import Entry
+from idunno.models.columns import listed
 
 ELSEWHERE: Final = "choose another output"
 """The advice that never loses a result."""
@@ -45,14 +47,21 @@ class Guard:
         of them again, or a newer model's that the user does not mind."""
         if self._inputs.has_media or any(map(self._is_irreplaceable, self._done)):
             return f"{ELSEWHERE}, as `idunno docs reference/datasets` explains"
-        narrowing = {"--where": self._spec.where, "--no-delete": not self._spec.delete}
-        without = " and ".join(option for option, is_given in narrowing.items() if is_given)
+        without = " and ".join(self._spec.selection_options + ([] if self._spec.delete else ["--no-delete"]))
         return f"{ELSEWHERE}, or score everything again with --all{f', without {without}' if without else ''}"
 
     def check_fit(self, manifest: Manifest) -> str:
-        """A note on the parts that `--where` leaves alone. Raises InvalidArgument if those, or the
+        """A note on the parts outside the selection. Raises InvalidArgument if those, or the
         ones that `--keep-history` leaves, would not form one table with this run's."""
-        last, outside = self._last, sum(not self._selection.reaches(part) for part in self._done)
+        last, selection = self._last, self._selection
+        outside = sum(not all(selection.takes(file.name) for file in part.inputs) for part in self._done)
+        if outside and self._inputs.delta is not None:
+            gone = {file.name for part in self._done for file in part.inputs} - self._inputs.listed
+            if moved := sorted(name for name in gone if not selection.matches(name) and selection.covers(name)):
+                raise InvalidArgument(
+                    f"Delta Lake has replaced {listed(moved)}, which --include or --exclude leaves out, so rows could "
+                    "get two results: select with --where"
+                )
         if outside or (self._done and self._spec.keep_history and not self._spec.all):
             results = f"the {sum(part.rows for part in self._done):,} earlier results"
             if changed := changed_options(last.options, manifest.options):
@@ -68,17 +77,19 @@ class Guard:
                 f"--no-delete keeps {orphans:,} earlier results, but the input now has other partition keys than "
                 f"their Delta table: {ELSEWHERE}"
             )
-        return f"earlier results outside --where stay as they are (parts: {outside:,})" if outside else ""
+        return f"earlier results outside the selection stay as they are (parts: {outside:,})" if outside else ""
 
     def check_losses(self, planned: Manifest, earlier: Earlier) -> str:
         """A note on the history that goes for a reason. Raises InvalidArgument if a good result
         would go without one."""
         lost, examples, replaced = Counter[str](), dict[str, str](), 0
-        is_new_recipe = self._is_new_recipe(planned)
+        is_new_recipe, gone = self._is_new_recipe(planned), Counter[str]()
         for part, file, rows in self._leaving(planned, earlier):
             if cause := self._cause(part, file, earlier, is_new_recipe=is_new_recipe):
                 lost[cause] += rows
                 examples.setdefault(cause, file.name)
+            elif self._spec.refuses_deletion and self._inputs.delta is None and file.name not in self._inputs.listed:
+                gone[file.name] += rows
             elif self._is_history(part):
                 replaced += rows
         if lost:
@@ -86,6 +97,11 @@ class Guard:
             raise InvalidArgument(
                 f"the run would lose {rows:,} earlier results, such as those of {examples[cause][:200]}, because "
                 f"{cause}: {self.advice()}"
+            )
+        if gone:
+            raise InvalidArgument(
+                f"the input no longer has {listed(list(gone))}: add --delete to delete the earlier results "
+                f"({gone.total():,}), or --no-delete to keep them"
             )
         note = f"{replaced:,} results of earlier versions go, as their files are changed, gone or only partly scored"
         return note if replaced else ""
@@ -114,12 +130,11 @@ class Guard:
                 return "their files have new times but the same sizes (copy them with their times, as rsync -a does)"
             must_stay = self._files[file.name] == file and self._is_history(part) and file.name not in self._partial
         else:
-            must_stay = not self._spec.delete or not self._selection.reaches(part)
+            must_stay = not self._spec.delete or not self._selection.takes(file.name)
         if must_stay:
             return _rewrite_cause(part, earlier)
         is_missing = file.name not in self._files and file.name not in self._inputs.empty
-        is_wanted = is_missing and self._selection.matches(file.name)
-        return self._why_not_gone(part, file.name, is_new_recipe=is_new_recipe) if is_wanted else ""
+        return self._why_not_gone(part, file.name, is_new_recipe=is_new_recipe) if is_missing else ""
 
     @cached_property
     def _partial(self) -> set[str]:
@@ -153,7 +168,7 @@ class Guard:
         return self._spec.keep_history and not self._spec.all and part.model != self._model
 
     def _is_irreplaceable(self, part: Part) -> bool:
-        """Whether `--all`, without `--where` and `--no-delete`, would lose what the user keeps."""
+        """Whether `--all`, without a selection and `--no-delete`, would lose kept results."""
         is_left_alone = not self._selection.reaches(part) or self._selection.lacking_key(part.inputs[0].name)
         if part.model != self._model and (self._spec.keep_history or is_left_alone):
             return True

@@ -56,7 +56,6 @@ class Inputs(NamedTuple):
     doubtful: Set[str] = frozenset()  # folders whose missing files may only have been compacted
     copied: Set[str] = frozenset()  # files whose new versions may only come from a copy
     has_media: bool = False  # its tables have a column of media
-    warning: str = ""  # rows may be missing
 
     @property
     def keys(self) -> dict[str, str]:
@@ -132,10 +131,12 @@ def select_inputs(
 
 
 def _with_skipped(inputs: Inputs, names: Sequence[str]) -> Inputs:
-    """Tables of another format may have rows that were meant to be scored."""
+    """Raises InvalidArgument for tables of another format, whose rows may be meant to be scored."""
     note = f"skipped files of another kind than earlier runs have scored: {listed(names)}"
-    if inputs.kind in TABLE_KINDS and any(kind_of_name(name) in _TABLES for name in names):
-        return inputs._replace(warning=f"{note} (convert them, or give --exclude)")
+    if inputs.kind in TABLE_KINDS and (tables := [name for name in names if kind_of_name(name) in _TABLES]):
+        raise InvalidArgument(
+            f"earlier runs have scored only {inputs.kind or 'other'} files: convert {listed(tables)}, or give --exclude"
+        )
     return inputs._replace(note=join_notes(note, inputs.note))
 
 

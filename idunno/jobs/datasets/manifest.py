@@ -143,6 +143,8 @@ def options_of_parts(spec: DatasetSpec, kind: str, keys: Iterable[str]) -> dict[
     options = {name: getattr(spec, name) for name in _OPTIONS} | {"input_format": kind, "hive_keys": sorted(keys)}
     if spec.names:
         options["names"] = spec.names
+    if set(spec.dropped) != set(spec.keep):
+        options["drop"] = spec.dropped
     return msgspec.json.decode(msgspec.json.encode(options), type=dict[str, Any])
 
 

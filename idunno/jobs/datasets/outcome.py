@@ -62,13 +62,13 @@ def failed_files(manifest: Manifest) -> dict[str, str]:
 
 
 def obsolete_parts(manifest: Manifest, selection: Selection, *, delete: bool) -> list[Part]:
-    """`delete`: also those whose inputs are gone. Partitions outside `--where` stay."""
+    """`delete`: also those whose inputs are gone. Those outside the selection stay."""
     copied = {one.carry.part: one.inputs for one in manifest.parts if one.carry and one.state != "superseded"}
     copied |= {one.carry.part: one.inputs for one in manifest.parts if one.carry and one.name in copied}
 
     def is_obsolete(part: Part) -> bool:
         if part.state == "superseded" and part.name in copied:
-            # Outside `--where`, a table would not get the parts of the inputs that the copy lacks.
+            # Outside the selection, a table would miss the parts of inputs that the copy lacks.
             return not manifest.is_delta or copied[part.name] == part.inputs or selection.reaches(part)
         return (delete if part.is_orphan else part.state == "superseded") and selection.reaches(part)
 

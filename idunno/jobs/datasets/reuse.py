@@ -238,6 +238,8 @@ class Reuse:
             names = (file.name for file in part.inputs if file.name not in part.replaced)
             if present := [self._unclaimed[name] for name in names if name in self._unclaimed]:
                 yield self._group(part, present)
+            elif not self._outlives(part) and self._can_copy(part) and (staying := self._staying(part)):
+                yield self._trimmed(part, staying)
             for file in present:
                 del self._unclaimed[file.name]
 
@@ -273,7 +275,7 @@ class Reuse:
         def stays(file: Entry) -> bool:
             if file.name in self._files:
                 return is_current and self._unclaimed.get(file.name) == file
-            return file.name in self.emptied or self._outlives(group)
+            return file.name in self.emptied or not (self._spec.delete and self._selection.takes(file.name))
 
         return [file for file in group.inputs if file.name not in group.replaced and stays(file)]
 

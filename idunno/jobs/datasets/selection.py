@@ -116,8 +116,9 @@ class Selection:
         return next((one.key for one in self._conditions if one.key not in folder_values(name)), "")
 
     def reaches(self, part: Part) -> bool:
-        """Whether a run may delete or publish this part of the output."""
-        return all(self.excludes(file.name) or self.covers(file.name) for file in part.inputs)
+        """Whether a run may delete or publish this part of the output. Of a group, it must first
+        copy the rows of the files that it does not take."""
+        return any(self.takes(file.name) for file in part.inputs)
 
     def check_keys(self, keys: Collection[str]) -> None:
         """Raises InvalidArgument for a condition on something else than these partition keys."""

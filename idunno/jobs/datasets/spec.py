@@ -13,9 +13,13 @@ NOTES_SHOWN: Final = 5
 COPIES_SINCE: Final = 9
 """The state machine version from which runs copy rows of earlier parts, group small tables, and
 continue a Delta output that was compacted."""
+DROP_SINCE: Final = 12
+"""The state machine version from which no node hides the kept columns from a model."""
+DROP_OPTION: Final = "naming other columns in --keep than in --drop"
 _IN_VERSION_7: Final = frozenset(
     {"model", "input", "output", "keep", "keep_all", "column", "params", "format", "escape_formulas", "schema"}
     | {"per_file", "batch_size", "all", "retry_errors", "dry_run", "delete", "share_results", "retain"}
+    | {"drop", "refuses_deletion"}  # which are set by default
 )
 
 
@@ -27,6 +31,7 @@ class DatasetSpec(msgspec.Struct, AsDataclass, frozen=True, kw_only=True, omit_d
     output: str  # the URL of a folder, with its final slash
     keep: tuple[str, ...] = ()
     keep_all: bool = False
+    drop: tuple[str, ...] | None = None  # None: the kept columns, because 0.8.0 or earlier wrote this
     column: str = ""
     names: tuple[str, ...] = ()  # the columns of CSV files that have no header
     params: dict[str, Any] = {}
@@ -40,6 +45,7 @@ class DatasetSpec(msgspec.Struct, AsDataclass, frozen=True, kw_only=True, omit_d
     retry_errors: bool = False
     dry_run: bool = False
     delete: bool = True  # parts whose inputs are gone
+    refuses_deletion: bool = False  # the user has not chosen `delete`, so a run that needs it is refused
     share_results: bool = False  # more users may read the output than the input
     retain: str = ""  # how long the finished job is kept, as in "7d"; "": as the cluster says. Its output stays
     max_errors: int | str | None = None  # more row errors fail the run: a count, or a share as in "0.5%"; None: 0
@@ -49,9 +55,23 @@ class DatasetSpec(msgspec.Struct, AsDataclass, frozen=True, kw_only=True, omit_d
     keep_history: bool = False  # a new version of the model scores only new and changed files
     check_paths: bool = False  # parts are scored again if a file that their rows name has changed
 
+    @property
+    def dropped(self) -> tuple[str, ...]:
+        """As `Options.drop`."""
+        return self.keep if self.drop is None else self.drop
+
+    @property
+    def selection_options(self) -> list[str]:
+        """The names of those that are given."""
+        return [f"--{name}" for name in ("include", "exclude", "where") if getattr(self, name)]
+
 
 def newest_option(spec: DatasetSpec) -> tuple[int, str] | None:
     """An option in use that older nodes would ignore, after the state machine version it needs."""
+    if set(spec.dropped) != set(spec.keep):
+        return DROP_SINCE, DROP_OPTION
+    if (spec.include or spec.exclude) and spec.delete and spec.drop is not None:  # 0.8.0 deletes what they leave out
+        return DROP_SINCE, "--include or --exclude without --no-delete"
     if spec.check_paths:
         return COPIES_SINCE, "--check-paths"
     return (8, option) if (option := option_of_version_8(spec)) else None

@@ -93,7 +93,7 @@ class _Rivals:
         return {file.name for file in part.inputs} - (part.replaced if self._in_table is None else set())
 
     def _is_older(self, part: Part) -> bool:
-        """Outside `--where`, a Delta table keeps what it has in any case."""
+        """Outside the selection, a Delta table keeps what it has in any case."""
         if part.state != "superseded" or not part.version:
             return False
         return self._in_table is None or (part.name in self._in_table and self._selection.reaches(part))

@@ -24,6 +24,7 @@ from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import JobRecord, TaskRecord
 from idunno.coordinator.state_machine.state.ledger import FINISHED
 from idunno.formats.members import SHARD
+from idunno.jobs.datasets.spec import DROP_OPTION, DROP_SINCE
 from idunno.jobs.error_limit import LIMIT_SINCE
 from idunno.models import options
 from idunno.scheduler.api.applications import GET_PIPELINE, FoundPipeline, GetPipeline
@@ -259,6 +260,8 @@ def supported_options(machine: ClusterStateMachine, encoded: bytes) -> bytes:
     """Nodes of earlier releases cannot read a command with options. Raises Conflict if the job
     needs them, InvalidArgument."""
     chosen = options.decode(encoded)
+    if set(chosen.drop) != set(chosen.keep):
+        machine.roster.require_version(DROP_SINCE, DROP_OPTION)
     if chosen.names:
         machine.roster.require_version(8, "naming the columns of an input")
     if machine.roster.machine_version >= 6:

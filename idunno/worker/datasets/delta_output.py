@@ -125,7 +125,7 @@ def check_unchanged(run: Run, table: OutputTable, manifest: Manifest | None, adv
             f"undo that: {advice}"
         )
     recorded = {part.name for part in (*manifest.parts, *manifest.retired)} if manifest else set()
-    if (unknown := table.parts - recorded) and (spec.keep_history or not spec.delete or spec.where):
+    if (unknown := table.parts - recorded) and (spec.keep_history or not spec.delete or spec.selection_options):
         raise InvalidArgument(
             f"the Delta table {spec.output} has parts that its manifest lacks, and a run would remove them "
             f"({len(unknown):,}): restore both from the same backup, or choose another output"
@@ -133,7 +133,7 @@ def check_unchanged(run: Run, table: OutputTable, manifest: Manifest | None, adv
 
 
 def _overwrites(run: Run) -> bool:
-    return run.spec.all and run.spec.delete and not run.spec.where
+    return run.spec.all and run.spec.delete and not run.spec.selection_options
 
 
 async def publish(run: Run, table: OutputTable, manifest: Manifest, output: Mapping[str, Entry]) -> list[Bundle]:
@@ -166,7 +166,7 @@ async def publish(run: Run, table: OutputTable, manifest: Manifest, output: Mapp
 
 
 def wanted_parts(selection: Selection, in_table: Collection[str], manifest: Manifest) -> dict[str, Part]:
-    """Unfinished inputs and those outside `--where` keep what the table has, since their newest
+    """Unfinished inputs and those outside the selection keep what the table has, since their newest
     parts may be those of a failed run. A copy takes the place of a source that leaves."""
     unfinished = {file.name for part in manifest.parts if part.state == "pending" for file in part.inputs}
     staying = {(file.name, part.span) for part in manifest.parts if part.name in in_table for file in part.inputs}

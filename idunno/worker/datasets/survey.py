@@ -7,7 +7,6 @@ from functools import partial
 from typing import NamedTuple
 
 from idunno.base.errors import InvalidArgument
-from idunno.base.text import join_notes
 from idunno.formats.detection import ZSTD_SUFFIXES
 from idunno.formats.table_parts import DELTA_ADVICE
 from idunno.jobs.datasets import keys
@@ -79,8 +78,7 @@ async def _plain_inputs(run: Run, listing: Listing, last: Manifest | None) -> In
         copied = await run.runs.offload(partial(probably_copied, last, model_name(run), listing.files))
         inputs = inputs._replace(copied=copied)
     if inputs.kind == "parquet" and (table := await delta_table_above(run.store, run.spec.input)):
-        warning = f"the input is inside the Delta table {table}, and may hold deleted rows: {DELTA_ADVICE}"
-        return inputs._replace(note=join_notes(inputs.note, warning))
+        raise InvalidArgument(f"the input is inside the Delta table {table}, and may hold deleted rows: {DELTA_ADVICE}")
     return inputs
 
 

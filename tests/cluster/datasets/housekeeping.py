@@ -90,7 +90,7 @@ class Files(Input):
         return [row["id"] for row in rows]
 
     def stray_file(self):
-        name = self.rng.choice(["preview.png", "index.csv", "SHA256SUMS", "download.sh", "00009.tar.part"])
+        name = self.rng.choice(["preview.png", "SHA256SUMS", "download.sh", "00009.tar.part"])
         self.rng.choice([self.folder / name, self.path(1, name)]).write_text("id,x\n0,0\n")
 
     def repartition(self):

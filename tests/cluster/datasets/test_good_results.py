@@ -114,9 +114,9 @@ class Nights:
             self.model,
             f"file://{self.source.folder}/",
             output=f"file://{self.output}/",
-            **self.options | options | {"where": where},
+            **{"delete": True} | self.options | options | {"where": where},
         )
-        info = job.wait()
+        info = job.wait(check=False)
         log.warning("run of %s %s: %s %s %s", days, options, info.state, info.reason, job.report().failed_files)
         return info
 

@@ -70,14 +70,14 @@ def test_a_stray_file_beside_shards_is_skipped(lake, stray):
         assert ("3 earlier results" in reason, "--all" in reason) == (True, False)
 
 
-def test_a_table_of_another_format_is_skipped_with_a_warning_until_all_are_converted(lake):
+def test_a_table_of_another_format_is_refused_until_all_are_converted(lake):
     lake.put("a.csv", {"x": [1]})
     lake.run()
     lake.put("b.parquet", {"x": [2]})
-    (warning,) = lake.run().notes
-    assert (warning.is_warning, "b.parquet" in warning.text, list(lake.table().y)) == (True, True, [2])
+    lake.run(state="failed")
+    assert ("b.parquet" in lake.info.reason, list(lake.table().y)) == (True, [2])
     (lake.input / "a.csv").unlink()
-    assert (lake.run().notes, list(lake.table().y)) == ([], [4])
+    assert (lake.run(delete=True).notes, list(lake.table().y)) == ([], [4])
 
 
 def test_an_error_does_not_blame_a_file_that_is_skipped(lake):

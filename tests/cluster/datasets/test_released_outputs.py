@@ -25,7 +25,11 @@ NO_DIGESTS_COMMIT = "d084fe5d0305b8439bd72b9f95eb5ee103095d04"
 KEYS = "city=Ulm/month=03/on=2026-03-01/vip=false"
 JOBS = [
     ("parquet", "cells", {"keep_all": True}),
-    ("parquet", "cells", {"keep": ["id"], "schema": {"vip": "bool", "month": "int64"}, "format": "jsonl"}),
+    (
+        "parquet",
+        "cells",
+        {"keep": ["id"], "drop": ["id"], "schema": {"vip": "bool", "month": "int64"}, "format": "jsonl"},
+    ),
     ("parquet", "named", {"keep_all": True, "format": "csv"}),
     ("csv", "cells", {"keep_all": True}),
     ("csv", "named", {"keep": ["id", "city"], "format": "csv"}),

@@ -81,12 +81,38 @@ def test_exclude_does_not_match_the_names_of_parts(lake):
         assert lake.run(exclude="*.parquet", where=f"day={day}").deleted == 0
 
 
+@pytest.mark.parametrize("selection", [{"include": "c.csv"}, {"exclude": "[ab].csv", "delete": True}])
+def test_a_selection_deletes_nothing_and_a_missing_file_needs_a_choice(lake, selection):
+    for x, name in enumerate(("a.csv", "b.csv", "c.csv")):
+        lake.put(name, {"x": [x]})
+    lake.run()
+    (lake.input / "a.csv").rename(lake.input / "d.csv")
+    before = lake.files()
+    lake.run(state="failed")
+    assert ("--delete" in lake.info.reason, lake.files()) == (True, before)
+    (lake.input / "d.csv").unlink()
+    assert (lake.run(**selection).deleted, sorted(lake.table().y)) == (0, [0, 2, 4])
+    assert (lake.run(delete=True).deleted, sorted(lake.table().y)) == (1, [2, 4])
+
+
+def test_a_selection_does_not_hide_the_failed_rows_that_stay(lake):
+    lake.put("a.csv", {"x": [1, 0]})
+    lake.put("b.csv", {"x": [1]})
+    for selection in ({}, {}, {"include": "b.csv"}):
+        lake.run("inverse", state="failed", **selection)
+        assert ("--max-errors" in lake.info.reason, "_SUCCESS" in lake.files(), len(lake.table())) == (True, False, 3)
+    (lake.input / "a.csv").unlink()
+    lake.run("inverse", delete=True)
+
+
 def test_where_does_not_publish_the_parts_of_a_failed_run(lake):
-    options = {"format": "delta", "max_errors": 0}
+    options = {"format": "delta"}
     for day, xs, state in ((1, [1], "success"), (2, [1, 0], "failed"), (3, [1], "success")):
         lake.put(f"day={day}/a.parquet", {"x": xs})
         lake.run("inverse", where=f"day={day}", state=state, **options)
     assert sorted(one["day"] for one in DeltaTable(lake.output).partitions()) == ["1", "3"]
+    lake.put("day=4/a.parquet", {"x": [1]})
+    lake.run("inverse", state="failed", **options)
 
 
 def test_only_committed_parts_are_scored(lake):

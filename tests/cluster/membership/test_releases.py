@@ -137,9 +137,11 @@ def run_on(cluster: Mixed, model: str, source: Path, output: Path | None, worker
     and runs some tasks, and the last one finishes it."""
     with idunno.connect(cluster.directory, timeout_s=120) as client:
         if output is None:
-            job = client.infer(model, source, keep="id", batch_size=15)
+            job = client.infer(model, source, keep="id", batch_size=15, max_errors=1)
         else:
-            job = client.infer(model, f"file://{source}", output=f"file://{output}/", keep="id", batch_size=15)
+            job = client.infer(
+                model, f"file://{source}", output=f"file://{output}/", keep="id", batch_size=15, max_errors=1
+            )
         for worker in workers[:-1]:
             advance(cluster, job.info().job, worker)
         client.resume(workers[-1])

@@ -55,7 +55,9 @@ class Paths:
 
     def job(self, case, target):
         """It has two tasks."""
-        return with_errors(self.client.infer(target, case.keyed_rows, keep=KEPT, batch_size=3).to_arrow())
+        return with_errors(
+            self.client.infer(target, case.keyed_rows, keep=KEPT, batch_size=3, max_errors="100%").to_arrow()
+        )
 
     def dataset(self, case, target):
         return with_errors(pq.read_table(self.part(case, target, "parquet")))
@@ -70,7 +72,13 @@ class Paths:
         (case.keyed_rows if keep else case.rows).to_parquet(source / "rows.parquet")
         size = len(case.rows)  # else the measured cost of a row decides how the file is split
         job = self.client.infer(
-            target, f"file://{source}/", output=f"file://{output}/", keep=keep, format=format, batch_size=size
+            target,
+            f"file://{source}/",
+            output=f"file://{output}/",
+            keep=keep,
+            format=format,
+            batch_size=size,
+            max_errors="100%",
         )
         assert job.wait().state == "success", job.report()
         (part,) = output.glob("rows.*")

@@ -40,7 +40,7 @@ def test_python_models_of_a_folder_answer_at_every_channel(tmp_path):
         assert cluster.json("models", "double")["kind"] == "python"
 
         first = {"twice": [2, 4], "sum": 3}
-        cluster.command("infer", "double", str(tmp_path / "rows.csv"), "--output", str(tmp_path / "out"))
+        cluster.command("infer", "double", str(tmp_path / "rows.csv"), "-o", str(tmp_path / "out"), "--max-errors", "1")
         lines = [json.loads(line) for line in (tmp_path / "out").read_text().splitlines()]
         assert (lines[0]["output"], lines[2]["output"]["sum"]) == (first, 11)
         assert "ValueError: unlucky (double.py line 4)" in lines[1]["error"]

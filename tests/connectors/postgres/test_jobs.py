@@ -31,11 +31,13 @@ def test_a_query_is_scored_into_a_table_again_and_again(postgres, db, tmp_path):
         infer = ("infer", "share", url, "--query", QUERY, "-o", url, "--table", "scores")
         with pytest.raises(CommandFailed, match="needs a key"):
             cluster.look(*infer)
-        first = json.loads(cluster.look(*infer, "--keep", "id,number", "--json"))
+        first = json.loads(
+            cluster.look(*infer, "--keep", "id,number", "--drop", "id,number", "--max-errors", "1", "--json")
+        )
         assert db.rows(JOINED) == [(None, None, True), (0.5, "price", False), (0.25, "price", False)]
 
         db.run("UPDATE orders SET price = price + 8 WHERE price = 0")
-        client.infer("share", url, query=QUERY, keep=["id", "number"]).save(url, table="scores")
+        client.infer("share", url, query=QUERY, keep=["id", "number"], drop=["id", "number"]).save(url, table="scores")
         assert db.rows(JOINED) == [(0.125, "price", False), (0.5, "price", False), (0.25, "price", False)]
         assert db.rows("SELECT count(*) FROM scores") == [(3,)]
 

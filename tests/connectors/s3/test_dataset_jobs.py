@@ -111,7 +111,7 @@ def disturb(cluster, lake, step, who, how):
             if lake.kind == "s3":
                 proxy.faults = itertools.cycle([None, None, "refuse", None, None, None, "lose"])
             words = ("double", f"{lake.url}in/", "--output", f"{lake.url}out/", "--batch-size", str(SPLIT_ROWS))
-            command = stack.enter_context(cluster.start("infer", *words))
+            command = stack.enter_context(cluster.start("infer", *words, "--delete"))
             stack.callback(command.kill)
             stack.callback(cluster.heal)
             until(lambda: hold.sender or command.poll() is not None, f"the step {step}", timeout_s=60)
@@ -129,13 +129,13 @@ def disturb(cluster, lake, step, who, how):
         if hold.sender not in victims:
             hold.released.set()
         with cluster.connect(min(set(cluster.names()) - set(victims))) as client:
-            info = client.wait(job)
+            info = client.wait(job, check=False)
             has_succeeded = info.state == "success"
             failed = [file.file for file in client.report(job).failed_files]
             assert failed == ([] if has_succeeded else ["changing.parquet"]), info.reason
             assert ("out/_SUCCESS" in lake.versions()) == has_succeeded
             assert ("out/gone.parquet.00000.parquet" in lake.versions()) != has_succeeded
-            lake.run(client, batch_size=SPLIT_ROWS)
+            lake.run(client, batch_size=SPLIT_ROWS, delete=True)
         cluster.heal()
         assert hold.answered.wait(30)
         _, errors = command.communicate(timeout=60)
@@ -224,7 +224,7 @@ def test_run_has_the_rights_of_its_owner(cluster, admin):
         until(lambda: hold.sender, "a read")
         admin.add_location(lake.url, write=output)
         cluster.proxy.calm()
-        assert job.wait().state == "failed"
+        assert job.wait(check=False).state == "failed"
         assert list(lake.table().y) == [2, 4]
 
 

@@ -38,11 +38,9 @@ def messy_images():
         photo.resize((width, height)).save(f"messy/{width}.png")
     exif[ExifTags.Base.Orientation] = 6
     photo.save("messy/turned.jpg", exif=exif)
-    images = {path.name: load_image(str(path)) for path in Path("messy").iterdir()}
     photo.putalpha(Image.linear_gradient("L").resize(photo.size))
     photo.save("messy/clear.png")
-    images["clear.png"] = Image.new("RGB", photo.size, "white")  # transformers would show the hidden colours
-    images["clear.png"].paste(photo, mask=photo)
+    images = {path.name: load_image(str(path)) for path in Path("messy").iterdir()}
     Path("messy/broken.jpg").write_bytes(Path("messy/L.jpg").read_bytes()[:3000])
     return images
 
@@ -59,7 +57,7 @@ def test_requests_jobs_and_dataset_jobs(compared):
     with idunno.connect() as client:
         client.deploy("dino", f"hf:{DINO}", workers=1)
         requested = {name: client.predict("dino", f"messy/{name}").outputs[0] for name in wanted}
-        rows = list(client.infer("dino", "messy").results())
+        rows = list(client.infer("dino", "messy").results(check=False))
     assert [Path(row["query"]).name for row in rows if "error" in row] == ["broken.jpg"]
     inferred = {Path(row["query"]).name: row["output"] for row in rows if "output" in row}
     shell(

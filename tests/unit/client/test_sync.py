@@ -80,7 +80,7 @@ def test_results_do_not_cost_a_turn_of_the_loop_each(monkeypatch: pytest.MonkeyP
             return run(work)
 
         monkeypatch.setattr(cluster._thread, "run", counted)
-        rows = job.results() if of_job else cluster.results(job.id)
+        rows = job.results(check=False) if of_job else cluster.results(job.id, check=False)
         assert [row["query"] for row in rows] == list(range(5000))
     assert len(turns) < 10
 

@@ -15,6 +15,7 @@ from idunno.connectors.postgres.core.columns import SOURCE_TYPE, Column, select
 from idunno.connectors.postgres.core.sql import as_subquery, quoted
 from idunno.formats.writers import write_parquet
 from idunno.inputs.common.column_matching import bare_name, find_column
+from idunno.jobs.datasets.pieces import may_read
 from idunno.models.options import Options
 from idunno.models.signature import Signature, declared_columns
 
@@ -57,7 +58,9 @@ def _columns(schema: Any, enums: set[str], signature: Signature | None, options:
         raise InvalidArgument(
             f"the query has {count} columns named {quoted(name)}: leave one out, or rename it with AS"
         )
-    kept = {names[find_column(names, name)] for name in options.keep}
+    kept, hidden = ({names[find_column(names, name)] for name in given} for given in (options.keep, options.drop))
+    if options.column or signature is None or not may_read(signature, kept):
+        hidden |= kept
     named = set(map(bare_name, [*_names_in(signature), options.column]))
     types = [field.metadata[DRIVER_TYPE].decode() for field in schema]
     return [
@@ -66,14 +69,14 @@ def _columns(schema: Any, enums: set[str], signature: Signature | None, options:
             kind,
             is_enum=kind.removeprefix("_") in enums,
             is_kept=options.keep_all or name in kept,
-            is_input=name not in kept or bare_name(name) in named,
+            is_input=name not in hidden or bare_name(name) in named,
         )
         for name, kind in zip(names, types, strict=True)
     ]
 
 
 def _names_in(signature: Signature | None) -> Iterator[str]:
-    """The names by which a model asks for a column. It gets no other kept ones."""
+    """The names by which a model asks for a column."""
     if signature is not None:
         yield from (name for spec in signature.inputs for name in spec.columns or (spec.name,))
         yield from (str(column.name) for column in declared_columns(signature))

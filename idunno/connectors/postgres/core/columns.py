@@ -67,7 +67,8 @@ def select(column: Column, reference: str) -> Selected:
     if item not in _CASTS:
         advice = _ADVICE.get(column.type, "{}::text").format(name)
         raise InvalidArgument(
-            f"column {name} has the type {item}{brackets}, which a model cannot get: leave it out, or select {advice}"
+            f"column {name} has the type {item}{brackets}, which a model cannot get: leave it out, give --drop "
+            f"{name}, or select {advice}"
         )
     value = reference + "".join(f"::{cast}{brackets}" for cast in _CASTS[item])
     refusals = {}
@@ -77,6 +78,6 @@ def select(column: Column, reference: str) -> Selected:
     if item == "numeric" and column.is_kept:
         refusals[f"{value}::text::numeric{brackets} <> {reference}"] = (
             f"column {name} is kept, but the model gets it as a float, which cannot hold all its digits: "
-            f"select {name}::float8{brackets} for the model, and keep a copy with another name"
+            f"give --drop {name}, or select {name}::float8{brackets} for the model, and keep a copy with another name"
         )
     return Selected(value, refusals)

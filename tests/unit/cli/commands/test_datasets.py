@@ -44,16 +44,20 @@ def test_options_reach_the_cluster(idunno, ends):
     said = idunno.ok(*INFER).out
     assert "3 files scored, 7 unchanged, 1 part deleted; 10 of 10 rows succeeded; results in s3://lake/out/" in said
     flags = "--per-file --all --retry-errors --no-delete --share-results --no-escape-formulas --no-wait --json"
-    values = "--keep id --format jsonl --schema a=int64,b=float64[3] --param k=2 --batch-size 5 --column c"
+    values = "--keep id --drop id --format jsonl --schema a=int64,b=float64[3] --param k=2 --batch-size 5 --column c"
     assert idunno.ok(*INFER, *flags.split(), *values.split()).json["output"] == DATASET.output
     plain, full = (request.spec for request in idunno.fake.world.asked(START_DATASET.name))
-    assert plain == DatasetSpec(model="digits", input=DATASET.input, output=DATASET.output)
+    assert plain == DatasetSpec(
+        model="digits", input=DATASET.input, output=DATASET.output, drop=(), refuses_deletion=True
+    )
     assert full == replace(
         plain,
         per_file=True,
         all=True,
         retry_errors=True,
         delete=False,
+        refuses_deletion=False,
+        drop=("id",),
         share_results=True,
         escape_formulas=False,
         keep=("id",),

@@ -214,12 +214,35 @@ def test_a_job_whose_input_is_rejected_shows_only_the_cause(
 def test_options_go_by_a_method_that_earlier_releases_refuse(idunno: Terminal, images: Path, tmp_path: Path) -> None:
     finishing(idunno, "success", 3, 3)
     idunno.ok("infer", "digits", str(images), "-o", str(tmp_path / "o.CSV"))
-    given = ["--keep", 'a,"b,c"', "--param", "k=2", "--param", "mode=a=b", "--column", "text", "--no-wait"]
+    given = [
+        "--keep",
+        'a,"b,c"',
+        "--drop",
+        'a,"b,c"',
+        "--param",
+        "k=2",
+        "--param",
+        "mode=a=b",
+        "--column",
+        "text",
+        "--no-wait",
+    ]
     idunno.ok("infer", "digits", str(images), *given)
     (plain,), (chosen,) = map(idunno.fake.world.asked, ("job.submit", "job.submit-with-options"))
     assert options.decode(plain.options) == options.Options(columnar=True)
-    assert options.decode(chosen.options) == options.Options({"k": 2, "mode": "a=b"}, "text", ("a", "b,c"), False, True)
+    kept = ("a", "b,c")
+    assert options.decode(chosen.options) == options.Options(
+        {"k": 2, "mode": "a=b"}, "text", kept, False, True, drop=kept
+    )
     assert (tmp_path / "o.CSV").read_text() == "query,output\n0,0\n1,10\n2,20\n"
+
+
+def test_a_worker_of_0_8_0_refuses_the_options_unless_it_passes_the_same_columns() -> None:
+    released = b'{"keep":["id"]}'
+    assert options.decode(released) == options.Options(keep=("id",), drop=("id",))
+    assert options.encode(options.decode(released)) == released
+    assert options.encode(copying := options.Options(keep=("id",))) == b'{"drop":[],"keep":["id"]}'
+    assert options.decode(options.encode(copying)) == copying
 
 
 @pytest.mark.parametrize(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from unittest.mock import AsyncMock
 
+import msgspec
 import pytest
 from msgspec.structs import asdict, replace
 
@@ -11,6 +12,8 @@ from idunno.client.connection.base import Base
 from idunno.client.declarations import cluster_file
 from idunno.features.locations import api as locations
 from idunno.features.schedules import api as schedules
+from idunno.features.schedules.service.records import Settings
+from idunno.jobs.datasets.pieces import options_of
 from idunno.wire.calls import Empty
 from tests.support.fake_cluster import model
 from tests.unit.cli.support import serve
@@ -31,6 +34,9 @@ params_json = '{"top": null}'
 cron = "0 2 * * *"
 timezone = "Europe/Berlin"
 """
+OF_0_8_0 = b"""{"version":0,"spec":{"name":"old","dataset":{"model":"digits","input":"sdfs:in/","output":"sdfs:out/",
+"keep":["id"]},"cron":"@daily","time_zone":"UTC"},"owner":"alice","runs_as":"alice","model_owners":["alice"],
+"cluster":"c","created_ms":1,"after_ms":1,"paused":false,"earlier_writers":[]}"""
 
 
 @pytest.fixture
@@ -91,6 +97,26 @@ def test_commands_declare_the_same_as_the_file(idunno, apply):
     assert apply(FILE) == []
     assert "replaced s3://lake/: admins, ada, bob may write" in idunno.ok("location", "add", "s3://lake/").err
     assert apply(FILE) == ["change location"]
+
+
+def test_a_schedule_of_0_8_0_keeps_its_columns_and_its_deletions(idunno, apply, stored):
+    def behaviour():
+        run = stored["old"].dataset
+        return options_of(run).drop, run.delete and not run.refuses_deletion
+
+    spec = msgspec.json.decode(OF_0_8_0, type=Settings).spec
+    stored["old"] = schedules.ScheduleInfo(**asdict(spec), owner="alice", state="idle")
+    assert behaviour() == (("id",), True)
+    exported = cluster_file.write(cluster_file.ClusterFile(schedules={"old": spec}))
+    assert apply(exported) == apply(exported.replace('drop = ["id"]', "").replace("delete = true", "")) == []
+    add = "schedule add old digits sdfs:in/ -o sdfs:out/ --keep id --cron @hourly"
+    idunno.ok(*add.split())
+    assert behaviour() == (("id",), True)
+    stored.clear()
+    apply(exported)
+    assert behaviour() == (("id",), True)
+    idunno.ok(*add.split())
+    assert behaviour() == ((), False)
 
 
 def test_apply_says_that_a_schedule_stays_paused(apply, stored, caplog):

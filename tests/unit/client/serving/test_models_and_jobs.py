@@ -212,7 +212,14 @@ def test_results_come_in_input_order_with_an_error_line_for_each_query_of_a_fail
         OutputInfo(1, 3, 6, error="n1: the model died"),
         part(fake, 0, 0, 3, newline=False),
     ]
-    rows = play(fake, lambda cluster: collect(cluster, "j"))
+    rows = []
+
+    async def read(cluster):
+        async for row in cluster.results("j"):
+            rows.append(row)
+
+    with pytest.raises(ModelFailed):
+        play(fake, read)
     assert [row["query"] for row in rows] == list(range(10))
     assert rows[2] == {"query": 2, "output": 20}
     assert rows[4] == {"query": 4, "error": "n1: the model died"}
@@ -298,7 +305,7 @@ def test_a_finished_job_says_why_queries_failed_the_first_ones_reason_first() ->
         OutputInfo(2, 6, 9, error="the model died"),
         part(fake, 3, 9, 12, errors=2, told=False),  # a node of an older release
     ]
-    info = play(fake, lambda cluster: cluster.wait("j"))
+    info = play(fake, lambda cluster: cluster.wait("j", check=False))
     assert [(failure.queries, failure.error) for failure in info.failures] == [
         (3, "is no image"),
         (3, "the model died"),

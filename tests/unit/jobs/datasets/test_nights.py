@@ -116,16 +116,16 @@ class Lake:
         self.last = outcome.without(self.last, obsolete)
 
     def _may_go(self, row, spec):
-        if not Selection(spec).covers(row.file.name):
+        if not Selection(spec).takes(row.file.name):
             return False
         if row.file.name not in self.files:
             return spec.delete
         return spec.all or self.files[row.file.name] != row.file or not (spec.keep_history or row.model == self.model)
 
     def _check_success(self, spec, selection):
-        covered = [row for row in self.visible() if selection.covers(row.file.name)]
+        covered = [row for row in self.visible() if selection.takes(row.file.name)]
         current = [row for row in covered if spec.delete or row.file.name in self.files]
-        files = [file for file in self.files.values() if selection.covers(file.name)]
+        files = [file for file in self.files.values() if selection.takes(file.name)]
         wanted = [(file.name, file.version, number) for file in files for number in range(file.size)]
         assert sorted((row.file.name, row.file.version, row.number) for row in current) == sorted(wanted)
         assert spec.keep_history or all(row.model == self.model for row in current)
@@ -152,6 +152,7 @@ def test_no_row_vanishes_or_has_two_results(kind, format):
                 delete=rng.random() < 0.6,
                 all=rng.random() < 0.1,
                 where=rng.choice([(), (), (), (), ("d=1",), ("d=2",)]),
+                exclude=rng.choice([(), (), (), ("a",), ("b", "c")]),
             )
 
 

@@ -1,4 +1,4 @@
-"""Every path says which kept columns a model does not get, and its advice passes them."""
+"""On every path, kept columns are only copied, and dropped ones are hidden from the model."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import pandas as pd
 import pytest
 
 import idunno
+from idunno.base.errors import IdunnoError
 
 pytestmark = pytest.mark.cluster
 
@@ -26,7 +27,10 @@ def tiers(located):
     (root / "tiers.py").write_text(MODEL)
     (root / "declared-tiers.py").write_text(OF_FRAMES)
     (root / "declared-tiers.toml").write_text('columns = ["tier", "amount"]\n')
-    for name in ("tiers", "declared-tiers"):
+    (root / "total.py").write_text(
+        "import numpy as np\ndef predict(batch: np.ndarray):\n    return batch.sum(axis=1)\n"
+    )
+    for name in ("tiers", "declared-tiers", "total"):
         client.deploy(name, root / f"{name}.py")
 
 
@@ -52,25 +56,27 @@ def in_this_process(lake, model, **options):
 @pytest.mark.parametrize(
     ("model", "options", "outputs"),
     [
-        ("tiers", {"keep": KEEP}, [10, 10]),
-        ("tiers", {"keep_all": True}, [20, 10]),
-        ("declared-tiers", {"keep": KEEP}, [20, 10]),
+        ("tiers", {"keep": KEEP}, [20, 10]),
+        ("tiers", {"keep": KEEP, "drop": "tier"}, [10, 10]),
+        ("declared-tiers", {"keep": KEEP, "drop": KEEP}, [20, 10]),
     ],
 )
-def test_a_kept_column_is_passed_or_named(lake, tiers, caplog, score, model, options, outputs):
+def test_a_kept_column_is_passed_unless_it_is_dropped(lake, tiers, score, model, options, outputs):
     table = score(lake, model, **options)
     assert (list(table["tier"]), list(table["output"])) == (["pro", "free"], outputs)
-    assert caplog.text.count("id, tier") == (outputs == [10, 10])
 
 
-def test_a_schedule_says_so_when_it_is_added_and_in_every_run(lake, tiers, caplog):
-    lake.client.set_application("tier-offers", ["tiers"])
-    urls = f"file://{lake.input}/", f"file://{lake.output}/"
-    lake.client.add_schedule("tiers", "tier-offers", urls[0], output=urls[1], cron="@yearly", keep=KEEP)
-    assert "id, tier" in caplog.text
-    for night in ("a.csv", "b.csv"):
-        lake.put(night, ROWS)
-        assert lake.client.wait(lake.client.run_schedule("tiers").job).note.count("id, tier") == 1
-    (schedule,) = (one for one in lake.client.schedules() if one.name == "tiers")
-    assert ["id, tier" in one.text for one in schedule.last_notes] == [True]
-    lake.client.remove_schedule("tiers")
+@pytest.mark.parametrize("score", [in_a_job, in_an_engine, in_this_process])
+def test_an_array_of_unknown_width_loses_no_kept_column_unasked(lake, tiers, score):
+    with pytest.raises(IdunnoError, match="--drop"):
+        score(lake, "total", keep="id", drop="tier")
+    assert list(score(lake, "total", keep="id", drop=KEEP)["output"]) == [10, 10]
+
+
+@pytest.mark.parametrize(("model", "scored"), [("tiers", 1), ("declared-tiers", 0)])
+def test_results_without_the_kept_columns_are_scored_again_if_the_model_may_read_them(lake, tiers, model, scored):
+    lake.put("a.csv", ROWS)
+    lake.run(model, keep=KEEP, drop=KEEP)
+    assert "drop" not in lake.manifest()["options"]  # as 0.8.0 wrote it
+    assert lake.run(model, keep=KEEP).scored == scored
+    assert list(lake.table()["output"]) == [20, 10]
