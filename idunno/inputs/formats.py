@@ -3,17 +3,16 @@
 # Rule 1: the client's `kind` is only a hint, because users rename files. The first bytes decide.
 from __future__ import annotations
 
+import dataclasses
 import errno
 import io
 import os
 import platform
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import IO, Final, NamedTuple
-
-from msgspec.structs import replace
 
 from idunno.base.descriptors import closing_descriptor, write
 from idunno.base.errors import InvalidArgument
@@ -24,8 +23,8 @@ from idunno.formats.members import IMAGES, RECORDINGS, SHARD, Media, in_shards, 
 from idunno.inputs.arrays import numpy_files
 from idunno.inputs.arrays.blocks import BlockReader
 from idunno.inputs.common import decompression
+from idunno.inputs.common.cells import Notation
 from idunno.inputs.common.column_matching import ColumnSpec, column_spec
-from idunno.inputs.common.fields import as_spelled_in
 from idunno.inputs.common.record_file import RecordFile
 from idunno.inputs.common.rows import NoRows, Origin, Reader, base_of
 from idunno.inputs.common.values import as_read
@@ -37,21 +36,18 @@ from idunno.inputs.tables.constants import Constant, inserted, set_apart
 from idunno.inputs.tables.delimited import Delimited
 from idunno.inputs.tables.json_files import JsonDocument, JsonLines, NotJson, check_top, is_lines, looks_like_json
 from idunno.inputs.tables.kept import NoNames
-from idunno.inputs.tables.records import category_columns, head_of_text, infer_columns
+from idunno.inputs.tables.records import head_of_text, infer_columns, text_reading
 from idunno.inputs.tables.schemas import Reading
 from idunno.inputs.tables.sheets import Sheet
-from idunno.inputs.tables.typed import Typed
+from idunno.inputs.tables.typed import Name, Typed
 from idunno.inputs.tensors.columns import Tensors
 from idunno.models import results
-from idunno.models.columns import MISSING_MARKERS, PANDAS_MARKERS
 from idunno.models.options import NO_OPTIONS, Options, split_kind
 from idunno.models.plans import Plan
 from idunno.models.signature import (
     IMAGE,
     JSON,
     SPEECH,
-    TEXT,
-    Column,
     Signature,
     rules_of,
     takes_files,
@@ -161,7 +157,7 @@ def open_by_content(path: str, kind: str, signature: Signature, want: ColumnSpec
 def _for_model(reader: Reader, source: _Input) -> Reader:
     """Raises InvalidArgument."""
     is_table = isinstance(reader, Typed | RecordFile | JsonDocument | Columnar | Sheet)
-    if not is_table and (source.want.keep or source.want.keep_all or source.want.is_chosen):
+    if not is_table and (source.want.keep or source.want.keep_all or source.want.drop or source.want.is_chosen):
         reader.close()
         raise NoNames
     if source.want.header and not isinstance(base_of(reader), Delimited | Sheet):
@@ -180,15 +176,10 @@ def _origin_of(reader: Reader) -> Origin | None:
     return Origin(is_text=True) if isinstance(reader, Delimited | Sheet | Typed) else None
 
 
-def _typed(source: _Input, table: Reader, names: Sequence[str]) -> Reader:
+def _typed(source: _Input, table: Reader, names: Sequence[str], notations: Mapping[Name, Notation]) -> Reader:
     """A text file or a sheet, whose strings may be numbers, for a model that takes any columns."""
-    signature = as_spelled_in(names, source.signature)
-    verbatim = category_columns(signature, names)
-    is_pandas = signature.typed and takes_frame(signature)
-    markers = PANDAS_MARKERS if signature.training is None else MISSING_MARKERS  # code may look for \N itself
-    reading = Reading(not signature.stepwise, markers if is_pandas else (), is_pandas, verbatim)
-    signature = replace(signature, schema=(*(Column(name, TEXT) for name in verbatim), *signature.schema))
-    return Typed(table, signature, reading, source.plan.schema, names)
+    signature, reading = text_reading(source.signature, names)
+    return Typed(table, signature, reading._replace(notations=notations), source.plan.schema, names)
 
 
 def _open_reader(source: _Input) -> Reader:
@@ -313,13 +304,17 @@ def _open_text(source: _Input) -> Reader:
 def _open_delimited(source: _Input, file: IO[bytes]) -> Reader:
     want, added = source.want, list[Constant]()
     is_untyped = source.signature.inputs[0].type == JSON
+    if is_untyped or want.constants:
+        separator, records = head_of_text(file, is_one_column=len(want.names) == 1)
     if want.constants:
-        header = list(want.header) or next(filter(None, head_of_text(file)), [])
-        want, added = set_apart(want, header, is_untyped=is_untyped)
+        want, added = set_apart(want, list(want.header) or next(filter(None, records), []), is_untyped=is_untyped)
     if is_untyped:
-        want = infer_columns(head_of_text(file), want, source.signature)
+        want = infer_columns(records, want, source.signature)
+        want = dataclasses.replace(want, separator=separator if want.is_open else "")
+        table = Delimited(file, want, source.plan.index, added)
+        notations = {want.names[at] if want.names else at: one for at, one in table.notations.items()}
         names = inserted(want.names, added, [constant.name for constant in added]) if want.names else []
-        return _typed(source, Delimited(file, want, source.plan.index, added), names)
+        return _typed(source, table, names, notations)
     with _hint_images(source.signature):
         return Delimited(file, want, source.plan.index, added)
 
@@ -327,7 +322,7 @@ def _open_delimited(source: _Input, file: IO[bytes]) -> Reader:
 def _open_sheet(source: _Input) -> Reader:
     if source.signature.inputs[0].type == JSON:
         sheet = Sheet(source.file, lambda head: infer_columns(head, source.want, source.signature))
-        return _typed(source, sheet, sheet.want.names)
+        return _typed(source, sheet, sheet.want.names, {})
     with _hint_images(source.signature):
         return Sheet(source.file, lambda head: source.want)
 

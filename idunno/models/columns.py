@@ -50,7 +50,7 @@ def listed(names: Sequence[str], most: int = 5) -> str:
 
 PANDAS_MARKERS: Final = frozenset(
     ("", "#N/A", "#N/A N/A", "#NA", "-NaN", "-nan", "<NA>", "N/A", "NA", "NULL", "NaN", "None", "n/a", "nan", "null")
-)
+) | {"1.#IND", "-1.#IND", "1.#QNAN", "-1.#QNAN"}
 """The strings that pandas reads as missing values in a CSV file."""
 MISSING_MARKERS: Final = PANDAS_MARKERS | {"\\N"}
 """With the null of Hive, MySQL and PostgreSQL."""

@@ -35,7 +35,7 @@ from idunno.formats.archive_names import NUMBERED
 from idunno.formats.detection import HEAD_BYTES, kind_of_bytes, kind_of_name
 from idunno.models.columns import by_position
 from idunno.models.options import NO_OPTIONS, Options
-from idunno.models.signature import IMAGE, TOKENS, Signature, row_size, takes_files, takes_media, takes_text
+from idunno.models.signature import IMAGE, TOKENS, Signature, row_size, takes_files, takes_media, takes_raw, takes_text
 
 ITEMS_MAX: Final = 1_000_000
 """The most that a generator may give. Image archives have the same limit."""
@@ -212,7 +212,7 @@ def _pack_table(table: MemoryTable, signature: Signature | None, chosen: Options
         return packed(lambda file: write_arrow(file, whole)), "arrow"
     for_text = signature is not None and takes_text(signature)
     places = table.names is None or signature is None or _takes_places(signature, len(table.columns))
-    needs_names = chosen.keeps_columns or bool(chosen.column)
+    needs_names = chosen.keeps_columns or bool(chosen.column or chosen.drop)
     numbers = table.numbers() if places and not (for_text or needs_names) else None
     if numbers is None and signature is not None and any(spec.meaning == IMAGE for spec in signature.inputs):
         raise InvalidArgument("the model takes images: give the column with their paths, such as table['path']")
@@ -220,10 +220,11 @@ def _pack_table(table: MemoryTable, signature: Signature | None, chosen: Options
         if signature is not None and len(table.names or ()) > 1 and (note := by_position(table.names or ())):
             _warn_once(note)
         return pack_array(numbers), "npy"
-    if signature is not None and signature.typed and table.names is not None:
+    if signature is not None and table.names is not None and (signature.typed or _needs_order(signature)):
         is_small = len(table.columns) * len(table.columns[0]) <= JSON_CELLS_MAX
         needs_types = signature.training is not None and table.loses_precision(signature.training.precision)
-        if (needs_names or needs_types or for_text or not is_small) and (arrow := table.to_arrow()) is not None:
+        needs_arrow = needs_names or needs_types or for_text or not is_small or _needs_order(signature)
+        if needs_arrow and (arrow := table.to_arrow()) is not None:
             return packed(lambda file: write_arrow(file, arrow)), "arrow"
     return packed(lambda file: table.write(file, for_text=for_text)), "jsonl"
 
@@ -245,7 +246,7 @@ def _pack_column(column: Any, signature: Signature | None) -> tuple[IO[bytes], s
     """A column of a table has one input row in each cell. A row of pandas is of the same type, but
     its cells have the columns' names."""
     if signature is not None and values_wanted(signature) != 1 and isinstance(row := _by_label(column), dict):
-        return _pack_mapping(row, signature)
+        return _pack_list([list(row.values())], signature) if _needs_order(signature) else _pack_mapping(row, signature)
     name = getattr(column, "name", None)
     if signature is not None and name and isinstance(name, str) and 1 < len(column) == values_wanted(signature):
         # Its reader would take so many numbers for one row.
@@ -379,6 +380,11 @@ def values_wanted(signature: Signature) -> int | None:
     """How many values a row has; None if that is not fixed."""
     sizes = [row_size(spec) for spec in signature.inputs]
     return None if None in sizes else sum(size for size in sizes if size is not None)
+
+
+def _needs_order(signature: Signature) -> bool:
+    """Whether the model takes an array without names, for which JSON objects are refused."""
+    return len(signature.inputs) == 1 and not signature.inputs[0].columns and not takes_raw(signature)
 
 
 def _takes_places(signature: Signature, width: int) -> bool:

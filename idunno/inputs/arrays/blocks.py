@@ -22,7 +22,7 @@ from idunno.inputs.common.column_matching import ColumnSpec, match_columns
 from idunno.inputs.common.rows import HEAD_ROWS, Array, Bad, Budget, Chunk, Converted, NoRows, Origin, Reader
 from idunno.inputs.tables import schemas
 from idunno.inputs.tables.frames import Frame
-from idunno.inputs.tables.objects import Objects
+from idunno.inputs.tables.objects import Objects, TableRow
 from idunno.inputs.tables.schemas import Evidence, Reading
 from idunno.inputs.tables.typed import frame_of
 from idunno.inputs.tensors.columns import input_arrays
@@ -79,7 +79,8 @@ class BlockReader(Reader):
             objects = _objects_of_numbers(tuple(values), signature.inputs, self._want)
         else:
             head = as_list(take(values, slice(HEAD_ROWS if isinstance(values, list) else 1)))
-            objects = Objects(to_json(head), signature, self._want)
+            head = to_json(head)
+            objects = Objects(list(map(TableRow, head)) if isinstance(values, dict) else head, signature, self._want)
         self.note = objects.note
         if takes_raw(signature):
             restore = with_nulls if signature.route or signature.stepwise else python_value
@@ -135,7 +136,7 @@ class BlockReader(Reader):
 @lru_cache(maxsize=16)
 def _objects_of_numbers(names: tuple[str, ...], inputs: tuple[TensorSpec, ...], want: ColumnSpec) -> Objects:
     """The match of such columns to a model's tensors, which takes longer than a small model."""
-    return Objects([dict.fromkeys(names, 0)], Signature("", inputs, ()), want)
+    return Objects([TableRow.fromkeys(names, 0)], Signature("", inputs, ()), want)
 
 
 def _has_numbers(column: Values) -> TypeGuard[Array]:
@@ -176,7 +177,7 @@ def _frame_column(name: str | int, values: Values, declared: Column | None, erro
     if own is not None:
         if declared is None or declared.type in (JSON, str(own.dtype)):
             return own
-        if declared.type == DATETIME and own.dtype.kind == "M" and not declared.naive:
+        if declared.type == DATETIME and own.dtype.kind == "M" and not (declared.naive or declared.zone):
             return own
     cells, evidence = python_value(as_list(values)), Evidence(name, declared, Reading())
     evidence.add(zip(cells, repeat(1)))

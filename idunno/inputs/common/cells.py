@@ -8,7 +8,9 @@ from dataclasses import dataclass
 from operator import eq
 from typing import Any, Final
 
-MISSING: Final = frozenset(("", "na", "n/a", "nan", "null", "none", "#n/a", "#nv", "<na>", "nat", "\\n"))
+from idunno.models.columns import MISSING_MARKERS
+
+MISSING: Final = frozenset((*map(str.lower, MISSING_MARKERS), "#nv", "nat"))
 """Missing-value markers of pandas, R, databases, and English and German spreadsheets."""
 BOOLEANS: Final = {"true": 1, "false": 0, "wahr": 1, "falsch": 0}
 _KEYS: Final = frozenset((str, int, float, bool, type(None)))
@@ -94,6 +96,10 @@ _THOUSANDS: Final = re.compile(r"[+-]?\d{1,3}((,\d{3})+\.\d*|(,\d{2,3})+,\d{3}(\
 _GERMAN: Final = re.compile(r"[+-]?\d{1,3}(\.\d{3})+,\d+")
 
 _POINTS: Final = re.compile(r"[+-]?[1-9]\d{0,2}(\.\d{3})+")
+POINT_HINT: Final = (
+    "may have a decimal point or a point between thousands: write numbers without points between thousands, and commas "
+    "between cells"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,6 +122,15 @@ class Notation:
                 return None
             text = text.replace(other, "")
         return text.replace(self.decimal, ".")
+
+
+def notation_of(cells: Iterable[str]) -> Notation | None:
+    """Whether these numbers of a semicolon file have decimal points or commas. None: they show
+    neither, or both."""
+    marked = {cell.strip() for cell in cells if "," in cell or "." in cell}
+    has_commas = any(map(_DECIMAL.fullmatch, marked))
+    has_points = any("," not in cell and not may_be_grouped(cell) for cell in marked)
+    return None if has_commas == has_points else Notation(",", ".") if has_commas else Notation()
 
 
 def may_be_grouped(cell: str) -> bool:

@@ -5,6 +5,7 @@ import re
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
+from shlex import quote
 from typing import TYPE_CHECKING, Final
 from unicodedata import normalize
 
@@ -13,7 +14,16 @@ from idunno.formats.table_parts import Value
 from idunno.inputs.common.cells import is_number
 from idunno.models.columns import by_position, listed
 from idunno.models.options import NO_OPTIONS, Options
-from idunno.models.signature import TEXT, TOKENS, Signature, row_size, takes_media
+from idunno.models.signature import (
+    TEXT,
+    TOKENS,
+    Signature,
+    declared_columns,
+    row_size,
+    takes_frame,
+    takes_media,
+    takes_raw,
+)
 
 if TYPE_CHECKING:  # it imports NumPy, which the client must not load
     from idunno.inputs.common.rows import Reader
@@ -51,11 +61,16 @@ class ColumnSpec:
     text_mask: tuple[bool, ...]  # whether each is text; a single entry applies to all
     names: tuple[str, ...] = ()  # (): columns are matched by position
     is_nested: bool = False  # a flat line cannot be mapped to the inputs, as with sequences of rows
-    keep: tuple[str, ...] = ()  # as in Options; the model gets only those that it names
+    keep: tuple[str, ...] = ()  # this and the next two are as in Options
     keep_all: bool = False
+    drop: tuple[str, ...] = ()
+    is_open: bool = False  # the model names no columns, and gets all under their own names
+    is_literal: bool = False  # and it has no fields either, so it gets the table as pandas reads it
     keeps_index: bool = False  # the unnamed one that pandas stores in Parquet
     is_chosen: bool = False  # the caller has given the name, not the model
     is_untyped: bool = False  # the cells stay strings, and `text_mask` is a guess from the first rows
+    inferred: frozenset[int] = frozenset()  # the columns of such a table whose types the model does not declare
+    separator: str = ""  # of delimited text; "": the one that fits the model
     constants: tuple[tuple[str, Value], ...] = ()  # more columns, unless the file has them: those of its folders
     columnar: Callable[..., Reader] | None = None  # opens a Parquet file in place of Columnar
     header: tuple[str, ...] = ()  # the columns of a table that does not name them
@@ -67,6 +82,10 @@ class ColumnSpec:
 
     def is_text(self, index: int) -> bool:
         return self.text_mask[0] if len(self.text_mask) == 1 else self.text_mask[index]
+
+    def numbers(self, indices: Sequence[int]) -> list[int]:
+        """The positions of the columns that the model declares as numbers. `indices`: of all."""
+        return [index for at, index in enumerate(indices) if not self.is_text(at) and at not in self.inferred]
 
 
 def column_spec(signature: Signature, options: Options = NO_OPTIONS) -> ColumnSpec:
@@ -81,6 +100,10 @@ def column_spec(signature: Signature, options: Options = NO_OPTIONS) -> ColumnSp
     names: tuple[str, ...] = ()
     if all(spec.columns or (size == 1 and len(specs) > 1) for spec, size in zip(specs, sizes, strict=True)):
         names = tuple(name for spec in specs for name in spec.columns or (spec.name,))
+    is_open = takes_raw(signature) and not names and not options.column
+    training = signature.training
+    if is_open and takes_frame(signature) and training and (training.width or int in map(type, training.categories)):
+        is_open, width = False, training.width or None  # an estimator that was fitted on an array of objects
     model = ", ".join(map(str, specs))
     is_nested = sizes.count(None) > 1 or any(None in spec.row_shape and len(spec.row_shape) > 1 for spec in specs)
     if options.column:
@@ -99,6 +122,9 @@ def column_spec(signature: Signature, options: Options = NO_OPTIONS) -> ColumnSp
         is_nested,
         options.keep,
         options.keep_all,
+        options.drop,
+        is_open,
+        is_open and not signature.stepwise and (takes_frame(signature) or not declared_columns(signature)),
         is_chosen=bool(options.column),
         header=options.names,
     )
@@ -128,11 +154,9 @@ def match_columns(header: Sequence[str], want: ColumnSpec) -> ColumnMatch:
             )
     if want.is_one_text and len(header) > 1:
         return _text_column(header)
-    if want.keep and not want.is_one_text:
-        rest = sorted(set(range(len(header))) - {find_column(header, name) for name in want.keep})
-        if not rest:
-            raise InvalidArgument("the model gets no kept column, and the input has no others: use --keep-all")
-        found = match_columns([header[index] for index in rest], replace(want, keep=()))
+    if (want.keep or want.drop) and not want.is_one_text:
+        rest = _features(header, want)
+        found = match_columns([header[index] for index in rest], replace(want, keep=(), drop=()))
         return ColumnMatch(tuple(rest[index] for index in found.indices), found.note)
     if len(header) == want.width and len(header) > 1 and is_index(header[0]) and all(header[1:]):
         raise InvalidArgument(
@@ -151,6 +175,23 @@ def match_columns(header: Sequence[str], want: ColumnSpec) -> ColumnMatch:
             "Omit the others, or name the required ones in the model's .toml: columns = [...]"
         )
     return ColumnMatch(indices, by_position([header[index] for index in indices]) if len(indices) > 1 else "")
+
+
+def _features(header: Sequence[str], want: ColumnSpec) -> list[int]:
+    """The columns that are neither dropped nor kept, for an array. Only its width can show that a
+    kept column is no feature. Raises InvalidArgument."""
+    dropped, kept = ({find_column(header, name) for name in names} for names in (want.drop, want.keep))
+    rest = [index for index in range(len(header)) if index not in dropped and index not in kept]
+    if (unsure := [header[index] for index in sorted(kept - dropped)]) and len(rest) < (want.width or len(header)):
+        fault = f"needs {want.width} columns" if want.width else "takes any number of columns"
+        advice = "" if want.width else f"give --drop {quote(','.join(unsure))} to leave them out, or "
+        raise InvalidArgument(
+            f"the model {fault} by position, so it may need the kept {listed(unsure)}: {advice}use --keep-all to "
+            "pass every column"
+        )
+    if not rest:
+        raise InvalidArgument("--drop leaves no column for the model")
+    return rest
 
 
 def find_column(header: Sequence[str], name: str) -> int:

@@ -10,7 +10,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from idunno.inputs.common.column_matching import possible_columns
+from idunno.inputs.common.column_matching import ColumnSpec, find_column, possible_columns
 from idunno.inputs.common.rows import Bad, Origin
 from idunno.models.columns import listed
 from idunno.models.signature import Column, Signature, declared_columns
@@ -47,6 +47,12 @@ def as_spelled_in(header: Sequence[str], signature: Signature, names: tuple[str,
     if (training := signature.training) is not None:
         training = replace(training, categories=tuple(spellings.get(name, name) for name in training.categories))
     return replace(signature, schema=respelled(signature.schema), unions=respelled(signature.unions), training=training)
+
+
+def dropped_columns(header: Sequence[str], want: ColumnSpec, signature: Signature) -> set[int]:
+    """The positions of those that a model of any columns does not get. Raises InvalidArgument."""
+    declared = {column.name for column in declared_columns(as_spelled_in(header, signature))} if want.drop else ()
+    return {index for name in want.drop if header[index := find_column(header, name)] not in declared}
 
 
 def is_record(row: object, signature: Signature, origin: Origin | None) -> bool:

@@ -23,16 +23,18 @@ PARTS_MAX: Final = 1024
 RUN_BYTES: Final = 8 * CELLS_AT_ONCE
 """The most that pyarrow parses at once, unless one part is larger."""
 HEAD_BYTES_MAX: Final = 2 * 1024 * 1024
-"""Format detection reads less than this, or three records."""
+"""Format detection reads less than this, unless records are very large."""
 
 
 class RecordFile(Reader):
     """Finds and counts the records of a file. Its subclasses know what a record is."""
 
-    def __init__(self, file: IO[bytes], first: int, index: Index | None = None) -> None:
-        """`first`: the offset of the first record. `index`: from `plan` of the same input."""
+    def __init__(self, file: IO[bytes], first: int, index: Index | None = None, sampled: int = 0) -> None:
+        """`first`: the offset of the first record. `index`: from `plan` of the same input.
+        `sampled`: the offset up to which its format was detected."""
         self._file, self._first, self._known = file, first, index
-        self._offset = first
+        self._head_end = max(HEAD_BYTES_MAX, sampled)
+        self._offset, self._line = first, b"\n"  # the line that was read last, and its end
         self._next = (0, first)  # the record after the last one that was read, and its offset
         self._window = (first, b"")  # the bytes that were read last as a block, and their offset
         self._parsed: tuple[int, Any] | None = None  # the unread rest of pyarrow's last table, and its first row
@@ -139,7 +141,7 @@ class RecordFile(Reader):
             for line in chain(window, rest()):
                 if len(line) > MEMBER_BYTES_MAX:
                     raise InvalidArgument(f"a line of the input has more than {MEMBER_BYTES_MAX} bytes")
-                self._offset += len(line)
+                self._offset, self._line = self._offset + len(line), line
                 yield line
         except DAMAGE_ERRORS as error:
             raise InvalidArgument(f"the input is truncated or damaged: {error}") from error
@@ -186,7 +188,7 @@ class RecordFile(Reader):
                 offsets.append(end[1])
             if len(rows) > PARTS_MAX:
                 rows, offsets, part_bytes = rows[::2], offsets[::2], 2 * part_bytes
-        head = next((at for row, at in zip(rows, offsets, strict=True) if row > 3 and at > HEAD_BYTES_MAX), offset)
+        head = next((at for row, at in zip(rows, offsets, strict=True) if row > 3 and at > self._head_end), offset)
         return Index(rows, offsets, [(0, head)] if self.has_offsets and not self._has_looked_ahead else None)
 
     def count(self) -> int:

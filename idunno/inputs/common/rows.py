@@ -89,6 +89,7 @@ class ArrowRows:
 
     table: Any
     all_text: bool = False  # they come from delimited text
+    index: Any = None  # the index that pandas has stored with them, for a DataFrame
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,9 +12,10 @@ import pyarrow.compute as pc
 from msgspec.structs import replace
 
 from idunno.base.times import python_times
+from idunno.inputs.common.cells import Notation
 from idunno.inputs.tables.frames import values_of
-from idunno.inputs.tables.plain_text import NULLS
 from idunno.inputs.tables.schemas import EXACT, Evidence, dtype_of, parsed
+from idunno.models.columns import PANDAS_MARKERS
 from idunno.models.signature import DATETIME, JSON, Column
 
 NATIVE = "native"
@@ -24,7 +25,7 @@ _PLAIN_NUMBERS = {"int32": "int32", "int64": "int64", "float": "float32", "doubl
 
 
 def observe_text(evidence: Evidence, cells: Any, *, may_cast: bool) -> None:
-    numbers = plain_numbers(cells) if may_cast else None
+    numbers = plain_numbers(cells, evidence.notation) if may_cast else None
     if numbers is None:
         counts = pc.value_counts(cells)
         evidence.add(zip(counts.field(0).to_pylist(), counts.field(1).to_pylist(), strict=True))
@@ -37,15 +38,19 @@ def observe_text(evidence: Evidence, cells: Any, *, may_cast: bool) -> None:
         evidence.has_fractions = not pc.floor(numbers).equals(numbers) or _largest(numbers) >= 2**53
 
 
-def plain_numbers(cells: Any) -> Any:
+def plain_numbers(cells: Any, notation: Notation | None) -> Any:
     """Strings as int64 or float64. None: not all are numbers as Python writes them, or missing."""
-    cells = pc.if_else(pc.is_in(cells, pa.array(NULLS)), None, cells)
+    cells = pc.if_else(pc.is_in(cells, pa.array(PANDAS_MARKERS)), None, cells)
     first = cells.drop_null()[:1].to_pylist()
-    if not first or type(parsed(first[0])) not in (int, float):
+    if not first or type(parsed(first[0], notation)) not in (int, float):
         return None
     zeros = pc.filter(cells, pc.starts_with(cells, "0"))
-    if pc.any(pc.match_substring_regex(zeros, "^0[^.]")).as_py():
+    if pc.any(pc.match_substring_regex(zeros, "^0[xX]")).as_py():  # Arrow reads hexadecimal numbers
         return None
+    if notation is not None:
+        if pc.any(pc.match_substring_regex(cells, r"\.|,$|,[eE]")).as_py():
+            return None
+        cells = pc.replace_substring(cells, ",", ".")
     try:
         numbers = pc.cast(cells, pa.float64() if pc.any(pc.match_substring(cells, ".")).as_py() else pa.int64())
     except pa.ArrowInvalid:
@@ -53,9 +58,9 @@ def plain_numbers(cells: Any) -> Any:
     return None if pc.any(pc.is_nan(numbers)).as_py() else numbers
 
 
-def cast_text(cells: Any, column: Column) -> Any:
+def cast_text(cells: Any, column: Column, notation: Notation | None) -> Any:
     """The column of a Frame. None: the cells have to be read one by one."""
-    numbers = plain_numbers(cells) if column.type in ("int64", "float64") else None
+    numbers = plain_numbers(cells, notation) if column.type in ("int64", "float64") else None
     if numbers is None or (column.type == "int64" and not pa.types.is_integer(numbers.type)):
         return None
     return numbers.to_numpy().astype(dtype_of(column), copy=False)
@@ -82,7 +87,9 @@ class NativeEvidence:
     """What pandas needs to know about all of a typed column, to convert a part of it."""
 
     def __init__(self, name: str, declared: Column | None) -> None:
-        self._column = Column(name, NATIVE, naive=declared is not None and declared.naive)
+        self._column = (
+            Column(name, NATIVE, naive=declared.naive, zone=declared.zone) if declared else Column(name, NATIVE)
+        )
         self._largest, self._categories, self._dictionaries = 0, dict[Any, None](), 0
         self._dictionary: Any = None
 
@@ -103,7 +110,7 @@ class NativeEvidence:
     def categories(self) -> tuple[str | int | float, ...]:
         return tuple(self._categories) if all(isinstance(one, str | int | float) for one in self._categories) else ()
 
-    def as_part(self, fixed: Column, rows: int) -> Column:
+    def as_part(self, fixed: Column, rows: int, *, is_given: bool) -> Column:
         """The column of a part of a table. Known categories keep their codes."""
         own, _ = self.column(rows)
         categories = tuple(dict.fromkeys(fixed.categories) | self._categories) if fixed.categories else own.categories
@@ -154,8 +161,8 @@ def native_columns(table: Any, columns: list[Column], *, as_values: bool) -> dic
             series = series.astype(object if kind == "b" else float)
         elif column.categories and not as_values:
             series = series.cat.set_categories(column.categories)
-        elif column.naive and getattr(series.dtype, "tz", None) is not None:
-            series = series.dt.tz_convert(None)
+        elif (column.naive or column.zone) and getattr(series.dtype, "tz", None) is not None:
+            series = series.dt.tz_convert(column.zone or None)
         elif as_values and kind == "O":
             series = series.astype(float) if series.isna().all() else series.fillna(np.nan)
         found[column.name] = values_of(series)

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import io
-import json
 import mmap
 from bisect import bisect_right
 from collections import Counter
@@ -38,14 +37,14 @@ from idunno.inputs.common.rows import (
     in_one_unit,
     sample_indices,
 )
+from idunno.inputs.common.stored_index import StoredIndex
 from idunno.inputs.tables.constants import scalar_of
-from idunno.inputs.tables.objects import Objects
+from idunno.inputs.tables.objects import Objects, TableRow
 from idunno.inputs.tables.row_groups import BATCH_ROWS, batches_of_group, leaves_of
 from idunno.models.plans import Index, Plan
 from idunno.models.signature import TEXT, Signature, takes_frame, takes_raw
 
 SPARK_VECTOR: Final = ("type", "size", "indices", "values")
-INDEX: Final = "__index_level_"
 WRONG_PYARROW: Final = (
     "the worker's pyarrow is incompatible with the model's packages: name a compatible one in requirements.txt"
 )
@@ -82,7 +81,8 @@ class Columnar(Reader):
                     # The index has no row counts, so one column is decompressed to count them.
                     first = pyarrow.ipc.open_file(content, options=pyarrow.ipc.IpcReadOptions(included_fields=[0]))
                     sizes = [first.get_batch(position).num_rows for position in range(first.num_record_batches)]
-            index, self._metadata = index_columns(schema), _without_index(schema)
+            self._index = StoredIndex(schema, want, signature)
+            self._metadata = self._index.column_metadata
         self._starts = [0, *accumulate(sizes)]
         if not self.count():
             raise NoRows
@@ -96,23 +96,26 @@ class Columnar(Reader):
         """Applied to each Arrow table with the model's columns."""
         self.rezone_used = self.rezone_kept = self.convert
         """Applied before that, also to rows that become Python values, and to the kept columns."""
-        nested = {field.name: pyarrow.types.is_nested(field.type) for field in schema if field.name not in index}
-        kept_index = [name for name in sorted(index) if name in want.keep or want.keeps_index]
-        want = replace(want, keep=tuple(name for name in want.keep if name not in index))
+        nested = {
+            field.name: pyarrow.types.is_nested(field.type) for field in schema if field.name not in self._index.hidden
+        }
+        want = self._index.rest
         if not takes_raw(signature):
             _check_no_vector(schema, want)
         self._objects = Objects(
-            [{name: [] if nested[name] else 0 for name in nested}], signature, replace(want, is_sparse=False)
+            [TableRow({name: [] if nested[name] else 0 for name in nested})], signature, replace(want, is_sparse=False)
         )
         self.used, self._kept, self.note = list(self._objects.keys), list(self._objects.kept), self._objects.note
-        self._kept += (name for name in kept_index if name in schema.names)
+        for position, name in self._index.kept:
+            self._kept.insert(position, name)
         if takes_frame(signature) and want.names:
             self.used = [self.used[index] for index in match_columns(self.used, want).indices]
         self.types = tuple(_number_type(schema.field(name).type) for name in self.used if name in nested)
         """Numpy's type of each column that the model gets."""
         self._is_flat = takes_frame(signature) or not (takes_raw(signature) or any(map(nested.get, self.used)))
         self._has_text = any(spec.type == TEXT for spec in signature.inputs)
-        self._columns = [name for name in dict.fromkeys([*self.used, *self._kept]) if name not in self.constants]
+        read = dict.fromkeys([*self.used, *self._kept, *self._index.restored])
+        self._columns = [name for name in read if name not in self.constants]
         if self._parquet is not None:
             with self._input_errors():
                 check_not_encrypted(file, self._parquet, self._stored_columns())
@@ -243,8 +246,9 @@ class Columnar(Reader):
             return self.read(first, last, budget)
         with self._input_errors():
             table = self._table(first, last)
+            index = self._index.of(table, first, self.count())
         used = self.convert(self.rezone_used(table.select(self.used)).replace_schema_metadata(self._metadata))
-        return Chunk(range(first, first + len(table)), ArrowRows(used), self._keep(table))
+        return Chunk(range(first, first + len(table)), ArrowRows(used, index=index), self._keep(table))
 
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
         with self._input_errors():
@@ -286,7 +290,7 @@ def _check_no_vector(schema: Any, want: ColumnSpec) -> None:
     for field in (field for field in schema if field.type.num_fields == len(SPARK_VECTOR)):
         is_vector = tuple(part.name for part in field.type) == SPARK_VECTOR
         others = [name for name in schema.names if name != field.name]
-        if is_vector and field.name not in want.keep and not _has_features(others, want):
+        if is_vector and field.name not in (*want.keep, *want.drop) and not _has_features(others, want):
             raise InvalidArgument(
                 f"the column {field.name!r} holds vectors of Spark ML, which are not read: convert it with "
                 "pyspark.ml.functions.vector_to_array, or write the features as columns"
@@ -316,12 +320,6 @@ def _with_integers(row: dict[str, object]) -> dict[str, object]:
     }
 
 
-def _without_index(schema: Any) -> dict[str, str] | None:
-    """Metadata with which pandas restores its own types, and takes a named index as a column."""
-    metadata = schema.pandas_metadata
-    return {"pandas": json.dumps(metadata | {"index_columns": [], "column_indexes": []})} if metadata else None
-
-
 def _start_of(group: Any) -> int:
     columns = map(group.column, range(group.num_columns))
     return min((one.dictionary_page_offset or one.data_page_offset for one in columns), default=0)
@@ -343,9 +341,3 @@ def _read_stream(reader: Any) -> tuple[Any, list[Any]]:
             raise InvalidArgument(f"the stream has more than {EXPANSION_BYTES_MAX >> 20} MiB: save it as Parquet")
         batches.append(batch)
     return reader.schema, batches
-
-
-def index_columns(schema: Any) -> set[str]:
-    """The columns that are pandas' index."""
-    found = (schema.pandas_metadata or {}).get("index_columns", [])
-    return {name for name in found if isinstance(name, str) and name.startswith(INDEX)}

@@ -29,10 +29,11 @@ class Constant(NamedTuple):
 def set_apart(want: ColumnSpec, header: Sequence[str], *, is_untyped: bool) -> tuple[ColumnSpec, list[Constant]]:
     """What is wanted of the file itself, and the rest."""
     values = {fold_name(name): (name, value) for name, value in want.constants if name not in header}
-    stored = replace(want, keep=tuple(name for name in want.keep if fold_name(name) not in values))
+    keep, drop = (tuple(name for name in names if fold_name(name) not in values) for names in (want.keep, want.drop))
+    stored = replace(want, keep=keep, drop=drop)
     if not want.names:
-        kept = set(map(fold_name, want.keep))
-        return stored, [Constant(sys.maxsize, *pair, True) for key, pair in values.items() if key not in kept]
+        unused = set(map(fold_name, want.drop if want.is_open else (*want.keep, *want.drop)))
+        return stored, [Constant(sys.maxsize, *pair, True) for key, pair in values.items() if key not in unused]
     added = [
         Constant(at, name, values[fold_name(name)][1], is_untyped or want.is_text(at))
         for at, name in enumerate(want.names)

@@ -14,7 +14,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
-from idunno.base.toml_writer import toml_value
+from idunno.base.toml_writer import toml_key, toml_value
 from idunno.models.signature import Column
 
 DAY_FIRST, MONTH_FIRST = "day first", "month first"
@@ -104,9 +104,19 @@ class DateEvidence:
         offsets = set() if column.naive else self._offsets
         if None in offsets and len(offsets) > 1:
             raise InvalidArgument(f"column {column.name} has times with and without a time zone: give all or none one")
-        offset = next(iter(offsets), None) if len(offsets) < 2 else timedelta()  # as in summer and winter
+        if len(offsets) > 1 and not column.zone:
+            raise mixed_offsets(column)
+        offset = timedelta() if column.zone and offsets - {None} else next(iter(offsets), None)
         seconds = None if offset is None else int(offset.total_seconds())
         return replace(column, format=column.format or next(iter(orders), ""), offset_s=seconds)
+
+
+def mixed_offsets(column: Column) -> InvalidArgument:
+    """pandas refuses them too: in any one offset, some rows would get another hour."""
+    return InvalidArgument(
+        f"column {column.name} has times with different UTC offsets: name the zone in which the model wants them in "
+        f'model.toml, as in zones.{toml_key(str(column.name))} = "America/Denver" or "UTC"'
+    )
 
 
 def to_array(values: Sequence[datetime | None], column: Column) -> Any:
@@ -116,4 +126,8 @@ def to_array(values: Sequence[datetime | None], column: Column) -> Any:
     array = np.array(utc, "datetime64[us]")
     if column.offset_s is None:
         return array
-    return pandas.DatetimeIndex(array, tz=UTC).tz_convert(timezone(timedelta(seconds=column.offset_s))).array
+    return (
+        pandas.DatetimeIndex(array, tz=UTC)
+        .tz_convert(column.zone or timezone(timedelta(seconds=column.offset_s)))
+        .array
+    )

@@ -10,19 +10,18 @@ from itertools import chain
 from typing import IO, Any, Final
 
 from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.cells import BOOLEANS, Notation, is_number
+from idunno.inputs.common.cells import BOOLEANS, POINT_HINT, Notation, is_number, notation_of
 from idunno.inputs.common.column_matching import ColumnSpec
 from idunno.inputs.common.record_file import RecordFile
-from idunno.inputs.common.rows import CELLS_AT_ONCE, HEAD_ROWS, MEMBER_BYTES_MAX, ArrowRows, Bad, Budget, Chunk, Table
+from idunno.inputs.common.rows import CELLS_AT_ONCE, ArrowRows, Bad, Budget, Chunk, Table
+from idunno.inputs.common.text_head import decode_sample, read_head
 from idunno.inputs.tables import plain_text
 from idunno.inputs.tables.constants import Constant, inserted, with_columns
-from idunno.inputs.tables.dialects import BLANKS, NO_SEP, POINT_HINT, detect_dialect
+from idunno.inputs.tables.dialects import BLANKS, NO_SEP, detect_dialect
 from idunno.inputs.tables.escapes import AMBIGUOUS, Quoting
 from idunno.inputs.tables.kept import kept_columns, of_text
 from idunno.models.plans import Index
 
-HEAD_BYTES: Final = 1024 * 1024
-"""The sample for format detection has this size or HEAD_ROWS lines, and at least three lines."""
 BACKSLASH: Final = ord("\\")
 
 QUOTED_ERROR: Final = (
@@ -46,25 +45,15 @@ class Delimited(RecordFile):
         self, file: IO[bytes], want: ColumnSpec, index: Index | None = None, constants: Sequence[Constant] = ()
     ) -> None:
         self._constants = constants
-        start = file.tell()
-        head: list[bytes] = []
-        size = 0
-        while len(head) < HEAD_ROWS and (size < HEAD_BYTES or len(head) < 3):
-            line = file.readline(MEMBER_BYTES_MAX + 1)
-            if not line:
-                break
-            if len(line) > MEMBER_BYTES_MAX:
-                raise InvalidArgument(f"a line of the input has more than {MEMBER_BYTES_MAX} bytes")
-            head.append(line)
-            size += len(line)
-        at_eof = not file.read(1)
+        start, (head, is_whole, sampled) = file.tell(), read_head(file)
         sample = [decode_sample(line) for line in head]
-        detection = detect_dialect(sample, want, at_eof=at_eof)
+        detection = detect_dialect(sample, want, at_eof=is_whole)
         self._escapes = None if detection.dialect.is_settled(sample) else detection.dialect.escapes()
         self._dialect, self._layout = detection.dialect, detection.layout
         self.note = detection.layout.note
-        self._text_columns = [index for i, index in enumerate(self._layout.indices) if want.is_text(i)]
-        width = self._layout.width
+        numbers, width = set(want.numbers(self._layout.indices)), self._layout.width
+        self._text_columns = dict.fromkeys(index for index in self._layout.indices if index not in numbers)
+        self._skips_blank_lines = width > 1 or want.is_literal
         self.has_header = bool(self._layout.header) if width > 1 else None
         above, body = detection.records[: self._layout.first], detection.records[self._layout.first :]
         has_strings = self._text_columns or want.is_untyped
@@ -77,7 +66,12 @@ class Delimited(RecordFile):
         self._saw_non_utf8 = False  # in the current record
         self._suspect = "." if self._layout.notation.is_ambiguous else '"' if self._dialect.unquoted else ""
         self._saw_suspect = False  # the current record has `_suspect`, which the sample left ambiguous
-        super().__init__(file, start + sum(map(len, head[: detection.lines])), index)
+        self.notations: dict[int, Notation] = {}
+        """Of the model's columns without a declared type, if they may have decimal commas."""
+        has_bare_commas = self._dialect.separator == NO_SEP and {",", '"'} & set("".join(sample)) == {","}
+        if want.inferred and (self._dialect.separator == ";" or has_bare_commas):
+            self.notations = _notations(body, self._layout.indices, want)
+        super().__init__(file, start + sum(map(len, head[: detection.lines])), index, sampled)
 
     @property
     def used(self) -> list[str]:
@@ -117,7 +111,7 @@ class Delimited(RecordFile):
                         yield True
                     elif not self._is_skipped(cells):
                         yield any(cells) or (not has_columns and bool(cells))  # "" is an empty text
-            elif separator in line or not has_columns or _decode(line).strip():
+            elif separator in line or not self._skips_blank_lines or _decode(line).strip():
                 yield bool(line.strip(empty))
 
     def _parse_from(self, line: bytes, lines: Iterator[bytes]) -> Iterator[list[str]]:
@@ -176,8 +170,9 @@ class Delimited(RecordFile):
             yield line
 
     def _is_skipped(self, cells: list[str]) -> bool:
-        """Whether a record is an empty line in a table of several columns, and so not a row."""
-        return self._layout.width > 1 and len(cells) < 2 and not any(map(str.strip, cells))
+        """Whether a record is an empty line that is no row. In one column, "" is an empty cell."""
+        is_blank = len(cells) < 2 and not any(map(str.strip, cells))
+        return self._skips_blank_lines and is_blank and (self._layout.width > 1 or cells != [""])
 
     def _is_plain(self, block: bytes) -> bool:
         dialect = self._dialect
@@ -237,17 +232,13 @@ class Delimited(RecordFile):
             if cells is None:
                 break
             taken[len(rows) :] = [cells]
-            if len(cells) != width:
-                if isinstance(cells, _Malformed):
-                    rows.append(Bad(f"is not a valid record: {cells.why}"))
+            if len(cells) != width or width == 1:
+                if not isinstance(cells, _Malformed) and self._is_skipped(cells):
                     continue
-                if self._is_skipped(cells):
+                if fault := self._shape_fault(cells):
+                    rows.append(Bad(fault))
                     continue
-                if len(cells) < width or any(cells[width:]):
-                    if cells or width > 1:
-                        rows.append(Bad(f"has {len(cells)} cells, the others have {width}"))
-                        continue
-                    cells = [""]
+                cells[width:] = [""] * (width - len(cells))
             if self._saw_non_utf8:
                 self._saw_non_utf8 = False
                 if any(not _is_utf8(cells[index]) for index in self._read_columns):
@@ -261,6 +252,18 @@ class Delimited(RecordFile):
             else:
                 rows.append(cells if all_cells else [cells[index] for index in indices])  # type: ignore[arg-type]
         return rows, taken[: len(rows)]
+
+    def _shape_fault(self, cells: list[str]) -> str:
+        """Below a header, a row may omit its empty last cells."""
+        width = self._layout.width
+        if isinstance(cells, _Malformed):
+            return f"is not a valid record: {cells.why}"
+        is_short = len(cells) < width > 1
+        if any(cells[width:]) or (is_short and (not self._layout.header or self._dialect.separator == BLANKS)):
+            return f"has {len(cells)} cells, the others have {width}"
+        if is_short and not self._line.endswith(b"\n"):
+            return f"has {len(cells)} of {width} cells and no line end, so the file may be cut off: end its last line"
+        return ""
 
     def _convert(self, cells: list[str]) -> list[object] | Bad:
         """The cells that the model gets, with numbers in plain notation."""
@@ -282,6 +285,15 @@ class Delimited(RecordFile):
         return found
 
 
+def _notations(body: Sequence[list[str]], used: Sequence[int], want: ColumnSpec) -> dict[int, Notation]:
+    """Each column's own numbers decide, or else those of all columns. Plain ones are left out."""
+    numeric = (at for at in range(len(used)) if not want.is_text(at))
+    cells = {at: [cell for record in body for cell in record[used[at] : used[at] + 1]] for at in numeric}
+    usual = notation_of(chain(*cells.values())) or Notation(",", is_ambiguous=True)
+    found = {at: notation_of(cells.get(at, ())) or usual for at in want.inferred}
+    return {at: notation for at, notation in found.items() if notation != Notation()}
+
+
 def _arrow_types(body: Sequence[list[str]], used: Sequence[int], strings: Sequence[int]) -> dict[int, str]:
     """How pyarrow reads each column. Integers are floats too, as for a cell `5.0`."""
     types = {}
@@ -295,14 +307,6 @@ def _kept_cell(cells: list[str], index: int) -> str | None:
     if index >= len(cells):
         return None
     return cells[index] if cells[index].isascii() else cells[index].encode(errors="replace").decode()
-
-
-def decode_sample(line: bytes) -> str:
-    """A sample line, decoded leniently: numbers and column names are readable in any encoding."""
-    try:
-        return line.decode()
-    except UnicodeDecodeError:
-        return line.decode("cp1252", "replace")
 
 
 def _decode(line: bytes) -> str:

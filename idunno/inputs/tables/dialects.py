@@ -12,21 +12,24 @@ from itertools import pairwise
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.cells import Notation, is_number, may_be_grouped
+from idunno.inputs.common.cells import POINT_HINT, Notation, is_missing, is_number, may_be_grouped
 from idunno.inputs.common.column_matching import ColumnSpec, is_text_header, is_text_name
 from idunno.inputs.common.rows import HEAD_ROWS, MEMBER_BYTES_MAX
 from idunno.inputs.tables.escapes import Escapes, doubled, with_literal_backslashes
-from idunno.inputs.tables.layout import SAMPLE_ROWS, Layout, detect_layout, is_blank, text_header_index
+from idunno.inputs.tables.layout import (
+    SAMPLE_ROWS,
+    Layout,
+    detect_layout,
+    is_blank,
+    is_comment,
+    text_header_index,
+    with_full_rows,
+)
 
 NO_SEP: Final = "\uffff"
 """A separator that occurs in no text, so that each line is one cell."""
 BLANKS: Final = " "
 SEPARATORS: Final = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "bars", BLANKS: "blanks", NO_SEP: "lines"}
-
-POINT_HINT: Final = (
-    "may have a decimal point or a point between thousands: write numbers without points between thousands, and commas "
-    "between cells"
-)
 
 _MALFORMED: Final = "\ufffe"
 """The only cell of a malformed line: no file has it, and the line is not empty."""
@@ -82,24 +85,54 @@ class Detection:
 
 def detect_dialect(lines: Sequence[str], want: ColumnSpec, *, at_eof: bool) -> Detection:
     """Detect the dialect and layout. `at_eof`: these are all the lines. Raises InvalidArgument."""
-    sep_lines = 0
-    separators = [NO_SEP] if len(want.header) == 1 else list(SEPARATORS)
-    if lines and lines[0].lower().startswith("sep=") and len(lines[0].rstrip("\r\n")) == 5:  # Excel obeys it, too
-        sep_lines, separators = 1, [lines[0][4]]
+    chosen = NO_SEP if len(want.header) == 1 else want.separator
+    sep_lines, samples = _samples(lines, chosen, at_eof=at_eof)
     lines = lines[sep_lines:]
-    samples = {}
-    for separator in separators:
-        if separator == NO_SEP or any(separator in line for line in lines) or sep_lines:
-            samples[separator] = _sample(lines, separator, at_eof=at_eof)
     is_one_text = want.is_one_text and not want.header
-    if is_one_text and NO_SEP in samples:
+    samples = {separator: _padded(sample, is_one_text=is_one_text) for separator, sample in samples.items()}
+    picked = _table_of_texts(samples, want) if is_one_text and len(samples) > 1 else None
+    if picked is None and is_one_text and NO_SEP in samples:
         samples[NO_SEP] = _line_by_line(lines, samples[NO_SEP], want)
-    picked = _choose_for_text(samples, want) if is_one_text and not sep_lines else _choose_for_table(samples, want)
+        picked = NO_SEP, detect_layout(samples[NO_SEP].records, want)
+    picked = picked or _choose_for_table(samples, want)
     sample = samples[picked[0]]
     first, dialect = picked[1].first, sample.dialect
-    if want.is_untyped and want.names and _is_spaced(sample.records, picked[1], want):
+    if want.is_untyped and want.names and not want.is_literal and _is_spaced(sample.records, picked[1], want):
         dialect = replace(dialect, spaced=True)
     return Detection(dialect, picked[1], sep_lines + sample.starts[first], sample.records)
+
+
+def detect_any_table(lines: Sequence[str], *, at_eof: bool, is_one_column: bool = False) -> tuple[str, list[list[str]]]:
+    """The separator and the first records, for a model that does not say which cells it expects.
+    `is_one_column`: it names one."""
+    _, samples = _samples(lines, "", at_eof=at_eof)
+    shares = {one: _table_share(samples[one]) for one in "\t;,|" if one in samples}
+    separator = max(shares, key=shares.__getitem__) if any(shares.values()) else next(reversed(samples))
+    if separator == NO_SEP and BLANKS in samples and not is_one_column and _has_number_column(samples[BLANKS].records):
+        separator = BLANKS
+    return separator, _padded(samples[separator]).records
+
+
+def _table_share(sample: _Sample) -> float:
+    """The share of the records that the separator divides as it does the header. A first line
+    without it is the name of the only column, unless it is plainly a title."""
+    records = [record for record in sample.records if not is_comment(record)] or sample.records
+    filled = [record for record in records if not is_blank(record)]
+    _, width = _regularity(_padded(sample).records)
+    if len(filled) > 1 and len(filled[0]) == 1 and not is_blank(records[records.index(filled[0]) + 1]):
+        has_numbers = [any(map(is_number, record)) for record in filled[1:SAMPLE_ROWS]]
+        if not any(has_numbers) or (has_numbers[0] and width < 3):
+            return 0.0
+    return sum(1 < len(record) <= width for record in filled) / len(filled) if filled else 0.0
+
+
+def _has_number_column(records: Sequence[Sequence[str]]) -> bool:
+    """Whether blanks divide the lines evenly, and set numbers apart. Texts have blanks too."""
+    top, *rows = [record for record in records if not is_blank(record) and not is_comment(record)] or [()]
+    rows = rows or [top]
+    if len(top) < 2 or {len(row) for row in rows} not in ({len(top)}, {len(top) + 1}):
+        return False
+    return any(all(is_number(cell) or is_missing(cell) for cell in column) for column in zip(*rows, strict=True))
 
 
 def _is_spaced(records: Sequence[Sequence[str]], layout: Layout, want: ColumnSpec) -> bool:
@@ -115,7 +148,26 @@ class _Sample:
     records: list[list[str]]
     starts: list[int]  # the line at which each record starts
     errors: int
-    note: str = ""
+
+
+def _samples(lines: Sequence[str], chosen: str, *, at_eof: bool) -> tuple[int, dict[str, _Sample]]:
+    """How many lines name the separator, and a sample for each possible one."""
+    sep_lines = int(bool(lines) and lines[0].lower().startswith("sep=") and len(lines[0].rstrip("\r\n")) == 5)
+    chosen = lines[0][4] if sep_lines else chosen  # Excel obeys that line, too
+    possible = chosen or [one for one in SEPARATORS if one == NO_SEP or any(one in line for line in lines)]
+    return sep_lines, {one: _sample(lines[sep_lines:], one, at_eof=at_eof) for one in possible}
+
+
+def _padded(sample: _Sample, *, is_one_text: bool = False) -> _Sample:
+    """The sample with as many cells in the rows as the header has names."""
+    records = sample.records
+    if sample.dialect.separator == BLANKS:  # numpy.savetxt writes "# " before the names
+        return replace(
+            sample, records=[[f"# {one[1]}", *one[2:]] if one[:1] == ["#"] != one else one for one in records]
+        )
+    if is_one_text and not any(len(name.split()) == 1 and is_text_name(name) for top in records[:1] for name in top):
+        return sample  # the first line may be a string with commas
+    return replace(sample, records=with_full_rows(records))
 
 
 def _sample(lines: Sequence[str], separator: str, *, at_eof: bool) -> _Sample:
@@ -142,7 +194,8 @@ def _sample(lines: Sequence[str], separator: str, *, at_eof: bool) -> _Sample:
 
 def _line_by_line(lines: Sequence[str], sample: _Sample, want: ColumnSpec) -> _Sample:
     """The sample of a file with one string per record. Below a column name, quotes are CSV quotes,
-    and a string may span lines. Without one each line is a string, unless all are quoted."""
+    and a string may span lines. Without one each line is a string, unless all are quoted.
+    Raises InvalidArgument."""
     records = [(lines[start], end - start) for start, end in pairwise(sample.starts) if lines[start].strip()]
     if not records:
         return sample
@@ -152,9 +205,13 @@ def _line_by_line(lines: Sequence[str], sample: _Sample, want: ColumnSpec) -> _S
     spans = any(size > 1 for _, size in texts)
     plain = [line for line, _ in texts if not line.startswith('"')]
     stray_quotes = any('"' in line for line in plain)  # no CSV writer mixes these with quoted strings
-    is_plausible = not sample.errors and 2 * sample.starts[-1] >= len(lines)  # else one string has most of the lines
-    if is_plausible and ((named and not (stray_quotes and spans)) or (not plain and len(texts) > 1)):
+    if not sample.errors and ((named and not (stray_quotes and spans)) or (not plain and len(texts) > 1)):
         return sample
+    if spans and not sample.errors and (named or not stray_quotes):
+        raise InvalidArgument(
+            "quotation marks open in one line and close in another, so a string may be one line or several: write a "
+            "CSV file whose first line is text, or use .jsonl"
+        )
     per_line = _parse_per_line(lines, replace(sample.dialect, quotes=True, per_line=True))
     quoted = [line for line in lines if line.startswith('"')]
     needed = all(re.search(r'[,;\t"]', line.strip()[1:-1]) for line in quoted)
@@ -162,9 +219,7 @@ def _line_by_line(lines: Sequence[str], sample: _Sample, want: ColumnSpec) -> _S
         return per_line
     if per_line.errors and 2 * len(quoted) > len(lines) and 2 * per_line.errors < len(quoted):
         return per_line  # a table with some malformed lines
-    note = "quotation marks open in one line and close in another: each line was taken as a string"
-    bare = _parse(lines, replace(sample.dialect, quotes=False, backslash=False, unquoted=not quoted), at_eof=True)
-    return replace(bare, note=note if spans and not sample.errors else "")
+    return _parse(lines, replace(sample.dialect, quotes=False, backslash=False, unquoted=not quoted), at_eof=True)
 
 
 def _parse_per_line(lines: Sequence[str], dialect: Dialect) -> _Sample:
@@ -278,7 +333,8 @@ def _resolve_points(sample: _Sample, layout: Layout, want: ColumnSpec) -> Layout
     separator = sample.dialect.separator
     if layout.notation.decimal != "," and (layout.notation != Notation() or separator in (",", "|", BLANKS)):
         return layout
-    indices = [index for i, index in enumerate(layout.indices) if not want.is_text(i)]
+    if not (indices := want.numbers(layout.indices)):
+        return layout
     rows = (row for row in sample.records[layout.first :] if len(row) == layout.width)
     with_points = [row[index].strip() for row in rows for index in indices if "." in row[index]]
     if layout.notation.decimal == ",":
@@ -311,8 +367,8 @@ def _cells(sample: _Sample, layout: Layout) -> list[list[str]]:
     return [[row[index].strip() for index in layout.indices] for row in rows]
 
 
-def _choose_for_text(samples: dict[str, _Sample], want: ColumnSpec) -> tuple[str, Layout]:
-    """For a model of one string: a table if the file is one, else one string per line."""
+def _table_of_texts(samples: dict[str, _Sample], want: ColumnSpec) -> tuple[str, Layout] | None:
+    """For a model of one string. None: the file has one column."""
     for separator, sample in samples.items():
         if separator in (NO_SEP, BLANKS):
             continue
@@ -328,5 +384,4 @@ def _choose_for_text(samples: dict[str, _Sample], want: ColumnSpec) -> tuple[str
             even and not any(cell.startswith(" ") for record in records for cell in record[1:])
         ):
             return separator, detect_layout(sample.records, want)
-    layout = detect_layout(samples[NO_SEP].records, want)
-    return NO_SEP, _with_note(layout, samples[NO_SEP].note) if samples[NO_SEP].note else layout
+    return None

@@ -17,10 +17,11 @@ from idunno.inputs.common.rows import Array
 
 
 class Frame:
-    """`columns`: by name or position, each a numpy array or one of pandas' extension arrays."""
+    """`columns`: by name or position, each a numpy array or one of pandas' extension arrays.
+    `index`: one of pandas, in place of the rows' positions."""
 
-    def __init__(self, columns: dict[str | int, Any], count: int) -> None:
-        self.columns, self.shape = columns, (count,)
+    def __init__(self, columns: dict[str | int, Any], count: int, index: Any = None) -> None:
+        self.columns, self.shape, self.index = columns, (count,), index
 
     def __len__(self) -> int:
         return self.shape[0]
@@ -34,7 +35,8 @@ class Frame:
             return self
         else:
             rows, count = np.asarray(rows, int), len(rows)
-        return Frame({name: column[rows] for name, column in self.columns.items()}, count)
+        index = None if self.index is None else self.index[rows]
+        return Frame({name: column[rows] for name, column in self.columns.items()}, count, index)
 
     @property
     def types(self) -> Hashable:
@@ -42,12 +44,15 @@ class Frame:
         categories = (tuple(getattr(column, "categories", ())) for column in self.columns.values())
         # NumPy formats the name of a type slowly.
         types = (one.dtype.str if isinstance(one, np.ndarray) else str(one.dtype) for one in self.columns.values())
-        return tuple(self.columns), tuple(types), tuple(categories)
+        index = None if self.index is None else (*self.index.names, str(self.index.dtype))
+        return tuple(self.columns), tuple(types), tuple(categories), index
 
     def to_pandas(self) -> Any:
         """A copy, which the model may modify."""
         import pandas
 
+        if self.index is not None:
+            return Frame(self.columns, len(self)).to_pandas().set_axis(self.index.copy())
         if hasattr(pandas.api, "internals") and self.columns and all(map(_is_plain, self.columns.values())):
             return _of_blocks(self.columns, len(self))
         # pandas would infer a type for objects, from these rows alone.
@@ -89,7 +94,8 @@ def concatenate(parts: Sequence[Any]) -> Any:
     first = parts[0]
     if isinstance(first, Frame):
         columns = {name: concatenate([part.columns[name] for part in parts]) for name in first.columns}
-        return Frame(columns, sum(map(len, parts)))
+        index = None if first.index is None else first.index.append([part.index for part in parts[1:]])
+        return Frame(columns, sum(map(len, parts)), index)
     return np.concatenate(parts) if isinstance(first, np.ndarray) else first._concat_same_type(parts)
 
 

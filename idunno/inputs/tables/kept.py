@@ -15,12 +15,12 @@ class NoNames(InvalidArgument):
     """Columns are chosen by name, but those of the input have none."""
 
     def __init__(self) -> None:
-        super().__init__("columns can be kept only from a table whose columns have names")
+        super().__init__("columns can be kept or dropped only from a table whose columns have names")
 
 
 def kept_columns(header: Sequence[str], want: ColumnSpec) -> dict[str, int]:
     """Each kept column's position, by its name. Raises InvalidArgument."""
-    if not want.keep and not want.keep_all:
+    if not want.keep and not want.keep_all and not want.drop:
         return {}
     if not header:
         raise NoNames

@@ -65,7 +65,6 @@ def detect_layout(records: Sequence[Record], want: ColumnSpec) -> Layout:
         raise NoRows
     if want.is_one_text and not want.header:
         return _text_layout(records, want)
-    records = _trim_separators(records)
     if not any(is_number(cell) for record in records[:SAMPLE_ROWS] for cell in record):
         check_tokenized(names_of(next(record for record in records if not is_blank(record))), want.inputs)
     width = _width(records)
@@ -76,7 +75,8 @@ def detect_layout(records: Sequence[Record], want: ColumnSpec) -> Layout:
     if header is None:
         found = _without_header(body, width, want)
     else:
-        given, header = header, _pad_header(header, body, width)
+        given = header if want.is_literal else [name.strip() for name in header]
+        header = _pad_header(given, body, width)
         if len(header) > len(given) and not header[0] and not _is_index_column([row[0] for row in body if row]):
             warning = "; ".join(filter(None, (warning, "the first column has no name in the header and was skipped")))
         header = _trim_header(header, body, want)
@@ -85,7 +85,7 @@ def detect_layout(records: Sequence[Record], want: ColumnSpec) -> Layout:
     if width > 1 and any(len(record) > 1 and is_blank(record) for record in records[first:last]):
         warning = "; ".join(filter(None, (warning, "rows without a value were given to the model like the others")))
     numbers = [index for i, index in enumerate(found.indices) if not want.is_text(i)]
-    notation = _detect_notation(body, numbers)
+    notation = _detect_notation(body, want.numbers(found.indices))
     fraction = _valid_fraction(body, width, numbers)
     if not fraction and numbers:
         check_tokenized(header or ("",), want.inputs)
@@ -100,13 +100,26 @@ def is_blank(record: Record) -> bool:
     return all(map(is_empty, record))
 
 
-def _trim_separators(records: Sequence[Record]) -> Sequence[Record]:
-    """The records without trailing separators that only the header has."""
-    top = next(i for i, record in enumerate(records) if not is_blank(record))
-    longest = max((len(record) for record in records[top + 1 :] if not is_blank(record)), default=len(records[top]))
-    if longest < len(records[top]) and is_blank(records[top][longest:]):
-        return [*records[:top], records[top][:longest], *records[top + 1 :]]
-    return records
+def is_comment(record: Record) -> bool:
+    return bool(record) and str(record[0]).lstrip().startswith("#")
+
+
+def with_full_rows(records: list[list[str]]) -> list[list[str]]:
+    """The records with empty cells added, if most rows have fewer cells than their header."""
+    filled = [record for record in records if not is_blank(record)]
+    usual = _width(filled) if filled else 0
+    top = next((record for record in filled if len(record) >= usual and _fits_header(record, usual)), [])
+    if len(top) <= usual:
+        return records
+    at, width = records.index(top), len(top)
+    below = [record for record in records[at + 1 :] if not is_blank(record)]
+    full = [[*record, *[""] * (width - len(record))] if record else record for record in records[at + 1 :]]
+    if any(map(is_number, top)) and not _names_with_numbers(top, full):
+        return records
+    has_full_row = any(len(record) == width for record in below)
+    has_names_below = len(below[0]) == usual and _names_with_numbers(below[0], below[1:]) if below else False
+    is_title = not has_full_row and (is_comment(top) or (has_names_below and not any(map(is_number, below[0]))))
+    return records if is_title else [*records[: at + 1], *full]
 
 
 def _width(records: Sequence[Record]) -> int:
@@ -164,7 +177,7 @@ def _find_header(records: Sequence[Record], width: int, want: ColumnSpec) -> tup
                 match_columns(names, want)
             except InvalidArgument:
                 continue
-            return _skip_units(records, i, width, names)
+            return (i + 1, names, "") if want.is_literal else _skip_units(records, i, width, names)
         for i, record in enumerate(records[: 1 if start is None else start + 1]):
             if len(record) in (width, width - 1) and has_expected_name(names_of(record), want):
                 return _skip_units(records, i, width, names_of(record))  # some expected names are missing
@@ -215,6 +228,8 @@ def find_any_header(records: Sequence[Record], width: int) -> tuple[int, list[st
     start = next((i for i in filled if any(map(is_number, top[i]))), None)
     if start is not None and start == filled[0] and _names_with_numbers(top[start], records[start + 1 :]):
         return start, names_of(top[start])
+    if filled[:1] == [0] and start != 0 and not is_comment(top[0]):
+        return 0, names_of(top[0])
     if start is not None and (commented := _comment_header(top[:start], width)) is not None:
         return start - 1, commented
     at = _header_index(top[: next(iter(filled), len(top)) + 1 if start is None else start], width)
@@ -237,18 +252,12 @@ def _names_with_numbers(record: Record, below: Sequence[Record]) -> bool:
 
 
 def names_of(record: Record) -> list[str]:
-    """The cells as names of columns. numpy.savetxt writes "# " before them."""
-    names = ["" if cell is None else str(cell).strip() for cell in record]
-    if names and names[0].startswith("#"):
-        names[0] = names[0].lstrip("# ")
-        if not names[0]:
-            del names[0]
-    return names
+    return ["" if cell is None else str(cell) for cell in record]
 
 
 def _is_data(record: Record, width: int, want: ColumnSpec) -> bool:
     """Whether a record can be data: it has numbers where the model expects them, or only NAs."""
-    if len(record) != width or is_blank(record) or str(record[0]).lstrip().startswith("#"):
+    if len(record) != width or is_blank(record) or is_comment(record):
         return False
     if width == want.width and len(want.text_mask) > 1:
         numbers = [cell for index, cell in enumerate(record) if not want.is_text(index)]
@@ -324,7 +333,7 @@ def _are_units(record: Record, below: Record) -> bool:
 
 def _comment_header(records: Sequence[Record], width: int) -> list[str] | None:
     """The names in the last comment above the data, as numpy.savetxt writes them."""
-    if not records or not str(records[-1][0] if records[-1] else "").lstrip().startswith("#"):
+    if not records or not is_comment(records[-1]):
         return None
     names = names_of(records[-1])
     return names if len(names) == width and not any(map(is_number, names)) else None
@@ -335,7 +344,7 @@ def _int_header(
 ) -> tuple[int, list[str] | None, str]:
     """Evenly spaced integers may be column names: pandas' 0, 1, 2 or a spectrum's 400, 402."""
     below = [record for record in records[data + 1 :] if len(record) == width and not is_blank(record)][:SAMPLE_ROWS]
-    names = ["" if cell is None else str(cell).strip() for cell in records[data]]
+    names = names_of(records[data])
     is_numbered = [_as_int(row[0]) for row in below] == list(range(len(below)))  # as pandas' index
     has_index = is_index(names[0]) and (width > (want.width or 1) or (is_numbered and names[1:2] == ["0"]))
     ints = [_as_int(cell) for cell in records[data][int(has_index) :]]
@@ -394,7 +403,7 @@ def _without_header(body: Sequence[Record], width: int, want: ColumnSpec) -> Col
             "A job also takes the names of all columns with --names"
         )
     indices = tuple(range(width))
-    top = ["" if cell is None else str(cell) for cell in body[0]]
+    top = names_of(body[0])
     if want.text_mask == (True,) and width == 1 and len(body) > 1 and len(top[0].split()) == 1:
         raise _ambiguous_name_error(top[0], want.names[0] if want.names else "text")
     if want.names and width > 1:
@@ -458,7 +467,7 @@ def _text_layout(records: Sequence[Record], want: ColumnSpec) -> Layout:
     top = records[first]
     body = [record for record in records[first + 1 :] if not is_blank(record)]
     if width > 1:
-        names = names_of(top)
+        names = [name.strip() for name in names_of(top)]
         if any(map(is_number, names)):
             raise InvalidArgument(
                 f"the input has {width} columns without names, the model expects one string: write the names into the first "

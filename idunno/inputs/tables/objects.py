@@ -16,21 +16,23 @@ from operator import itemgetter, methodcaller
 from typing import Any, Final
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.toml_writer import toml_value
 from idunno.inputs.common.column_matching import (
     ColumnSpec,
     bare_name,
     check_tokenized,
     column_spec,
+    find_column,
     fold_name,
     match_columns,
 )
-from idunno.inputs.common.fields import as_spelled_in
+from idunno.inputs.common.fields import dropped_columns
 from idunno.inputs.common.rows import Bad
 from idunno.inputs.common.shapes import is_one_row, shape_of
 from idunno.inputs.tables.kept import kept_columns, of_values
 from idunno.models.columns import listed
 from idunno.models.envelopes import WRAPPERS
-from idunno.models.signature import IMAGE, Signature, TensorSpec, declared_columns, row_size, takes_frame, takes_raw
+from idunno.models.signature import IMAGE, Signature, TensorSpec, row_size, takes_frame, takes_raw
 
 SIBLING_KEYS: Final = frozenset(
     ("signature_name", "parameters", "schema", "index", "columns", "names", "name", "count", "total")
@@ -42,6 +44,10 @@ _ARROW_TYPES: Final = {
     frozenset(kinds): name
     for name, *kinds in (("int64", int), ("float64", float), ("float64", int, float), ("bool", bool), ("string", str))
 }
+
+
+class TableRow(dict[str, Any]):
+    """A row of a table. Its columns have an order, which the keys of a JSON object lack."""
 
 
 class Objects:
@@ -81,11 +87,15 @@ class Objects:
         self.keys: tuple[str, ...] = self._inputs
         """The fields that the model gets, in its order."""
         if self._is_raw:
-            spelled = as_spelled_in(self._fields, signature) if self.kept else signature
-            declared = {column.name for column in declared_columns(spelled)}
-            self._dropped = frozenset(() if want.keep_all or want.names else self.kept) - declared
+            self.keys = self._fields
+            if want.is_open and self._fields:
+                dropped = dropped_columns(self._fields, want, signature)
+                self.keys = tuple(name for at, name in enumerate(self._fields) if at not in dropped)
+            elif not want.names and self._fields:
+                self.keys, _ = _select_keys(records, self._fields, want)
+            self._dropped = frozenset(self._fields) - frozenset(self.keys)
+            self._is_positional = not want.is_open and not want.names
             self._chosen = want.names[0] if want.is_chosen else ""
-            self.keys = tuple(name for name in self._fields if name not in self._dropped)
             named = set(map(bare_name, want.names)) if self._is_sparse and takes_frame(signature) else ()
             used = [name for name in self.keys if bare_name(name) in named] if named else []
             spellings = Counter(map(fold_name, used))  # a null for "age" would hide a row's "Age"
@@ -116,6 +126,8 @@ class Objects:
             return value
         if self._is_raw and self._chosen:
             return value[self._chosen] if self._chosen in value else Bad(f"has no field {self._chosen}")
+        if self._is_raw and self._is_positional:
+            return [value.get(name) for name in self.keys]
         if self._is_raw:
             if self._nulls and not self._nulls.keys() <= value.keys() and not self._is_suspect(value, self._nulls):
                 value = self._nulls | value
@@ -181,7 +193,7 @@ def _other_fields(
     """The needed fields that `head` lacks: those in `later`, and those that are null in a whole
     part. Spark writes no null fields. Raises InvalidArgument."""
     has_inputs = set(want.inputs) <= set(head) and not want.is_chosen
-    needed = dict.fromkeys((*(() if has_inputs else want.names), *want.keep))
+    needed = dict.fromkeys((*(() if has_inputs else want.names), *want.keep, *want.drop))
     lacking = {bare_name(name): name for name in needed if name not in head}
     for name in head if lacking else ():
         lacking.pop(bare_name(name), None)
@@ -205,7 +217,7 @@ def _select_keys(
     """The keys that the model expects, in its order, and a note."""
     suspects = () if want.names else names
     if nested := [name for name in suspects if any(isinstance(record.get(name), list | dict) for record in records)]:
-        kept = () if want.keep_all else kept_columns(names, want)
+        kept = {names[find_column(names, name)] for name in (*want.keep, *want.drop)}
         if len(used := tuple(name for name in names if name not in kept) or tuple(names)) == 1:
             return used, ""
         raise InvalidArgument(
@@ -213,7 +225,15 @@ def _select_keys(
             f"{want.model}"
         )
     found = match_columns(names, want)
-    return tuple(names[index] for index in found.indices), found.note
+    keys = tuple(names[index] for index in found.indices)
+    if want.names or len(keys) == 1 or all(type(record) is TableRow for record in records):
+        return keys, found.note
+    if set(keys) == set(numbered := tuple(map(str, range(len(keys))))):  # as pandas writes an array
+        return numbered, ""
+    raise InvalidArgument(
+        "the model names no columns, and the keys of a JSON object have no order: send each row as an array, or name "
+        f"the columns in its model.toml, in the order of its training: columns = {toml_value(list(keys))}"
+    )
 
 
 def rows(value: object, signature: Signature) -> list[object]:
@@ -267,7 +287,8 @@ def _rows_of_object(value: dict[str, Any], signature: Signature) -> list[object]
                 names = [".".join(map(str, one)) if isinstance(one, list) else str(one) for one in columns]
                 if any(not isinstance(row, list) or len(row) != len(names) for row in inner):
                     raise InvalidArgument(f"the input has {len(names)} columns and rows of other lengths")
-                return [dict(zip(names, row, strict=True)) for row in inner]
+                is_open = column_spec(signature).is_open  # its code gets the row itself
+                return [(dict if is_open else TableRow)(zip(names, row, strict=True)) for row in inner]
             schema = value.get("schema")
             index = schema.get("primaryKey", []) if isinstance(schema, dict) else []
             if isinstance(inner, list) and index and all(isinstance(row, dict) for row in inner):

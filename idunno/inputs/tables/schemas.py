@@ -1,16 +1,14 @@
 # Infers each column's type from all its cells, and converts cells to that type.
 #
-# Rule 1: the types are those that pandas gives the whole input. Only leading zeros, large integers
-#         and decimal commas get more care.
-# Rule 2: text in a column of numbers is a row error if it is a spreadsheet's error or very rare.
-#         Otherwise the column is text.
+# Rule 1: a column without a declared type gets the cells and the type that pandas gives the whole
+#         input. docs/reference/input-formats.md lists the exceptions.
 from __future__ import annotations
 
 import base64
 import binascii
 import re
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from datetime import date, datetime, time
 from decimal import Decimal
@@ -20,60 +18,46 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 from msgspec.structs import replace
 
-from idunno.inputs.common.cells import BOOLEANS, MISSING, is_number, number
+from idunno.inputs.common.cells import MISSING, POINT_HINT, Notation, may_be_grouped, number
 from idunno.inputs.common.values import RowError
 from idunno.inputs.tables import dates
+from idunno.models.columns import PANDAS_MARKERS
 from idunno.models.signature import BYTES, DATETIME, JSON, TEXT, Column
 
 EXACT: Final = "Int64"
 """pandas' integers with missing values. They are used where floats would change a number."""
 DATE: Final = "date"
 """Only a dataset's keys and `--schema` give a column this type."""
-RARE: Final = 1000
-"""Text is a mistake if a column has this many numbers for each."""
 _EXACT_MAX: Final = 2**53
-_LEADING_ZERO: Final = re.compile(r"\s*0\d+\s*")
-_SHEET_ERROR: Final = re.compile(r"\s*(#(DIV/0!|VALUE!|REF!|NAME\?|NUM!|NULL!|SPILL!|WERT!|BEZUG!|ZAHL!)|Err:\d{3})\s*")
+_INTEGER: Final = re.compile(r"\s*[+-]?\d{1,4000}\s*", re.ASCII)
+_FLOAT: Final = re.compile(r"\s*[+-]?(\d++\.?\d*+|\.\d++)(e[+-]?\d++)?\s*|[+-]?inf(inity)?", re.ASCII | re.IGNORECASE)
+_DECIMAL_COMMA: Final = re.compile(r"\s*[+-]?(\d{1,3}(\.\d{3})+|\d*),\d+([eE][+-]?\d+)?\s*", re.ASCII)
+_TRUTHS: Final = {"true": True, "false": False}
 
 
 class Reading(NamedTuple):
     """How the strings of an input are read."""
 
     parses: bool = False  # a string may be a number, as in CSV files and sheets
-    markers: Collection[str] = ()  # the strings that are missing values in a text column
+    markers: Mapping[str | int, Collection[str]] = {}  # by declared column: its missing strings, beside blank ones
     dates: bool = False  # a sheet's dates without a time become datetimes
-    verbatim: Collection[str | int] = ()  # the text columns in which only an empty cell is a missing value
+    notations: Mapping[str | int, Notation] = {}  # of the other columns, if they may have decimal commas
 
 
-class _Code(str):
-    """Digits with a leading zero."""
-
-
-class _SheetError(str):
-    pass
-
-
-def parsed(cell: str) -> object:
-    """A text file's cell as a number, a boolean, None or a string."""
-    word = cell.strip().lower()
-    if word in MISSING:
+def parsed(cell: str, notation: Notation | None = None) -> object:
+    """A text file's cell as pandas reads it: a number, a boolean, None or a string."""
+    if cell in PANDAS_MARKERS:
         return None
-    if word in BOOLEANS:
-        return bool(BOOLEANS[word])
-    if word[0] == "0" and _LEADING_ZERO.fullmatch(cell):
-        return _Code(cell)
-    found = number(cell)
-    if found is None:
-        return _SheetError(cell) if word[0] in "#e" and _SHEET_ERROR.fullmatch(cell) else cell
-    return found if found == found else None
+    text = cell if notation is None else _with_point(cell, notation)
+    if _INTEGER.fullmatch(text):
+        return int(text)
+    return float(text) if _FLOAT.fullmatch(text) else _TRUTHS.get(cell.lower(), cell)
 
 
-def is_text(cell: object) -> bool:
-    """Whether a cell shows that its column has no numbers, in any notation."""
-    if not isinstance(cell, str):
-        return not (cell is None or isinstance(cell, int | float))
-    kind = type(parsed(cell))
-    return kind is _Code or (kind is str and not is_number(cell))
+def _with_point(cell: str, notation: Notation) -> str:
+    """A number with a decimal point, and without points between thousands."""
+    is_local = _DECIMAL_COMMA.fullmatch(cell) or (notation.thousands and may_be_grouped(cell))
+    return cell.replace(".", "").replace(",", ".") if is_local else cell
 
 
 class Evidence:
@@ -88,6 +72,7 @@ class Evidence:
         self._has_values = False  # not all cells are strings
         self._example = ""
         self._parses = reading.parses or (declared is not None and declared.type not in (TEXT, JSON, BYTES))
+        self.notation = reading.notations.get(name)
         self._dates = dates.DateEvidence(declared) if declared is not None and declared.type == DATETIME else None
 
     def add(self, cells: Iterable[tuple[object, int]]) -> None:
@@ -97,8 +82,10 @@ class Evidence:
                 self._dates.add(cell)
             if type(cell) is not str:
                 self._has_values = self._has_values or (cell is not None and cell == cell)
-            elif self._parses:
-                cell = parsed(cell)
+            elif self._parses and not self.is_declared:
+                cell = parsed(cell, self.notation)
+            elif self._parses and (found := number(cell)) is not None:
+                cell = found
             kind = type(cell) if cell == cell else type(None)
             self.kinds[kind] += count
             if kind is int:
@@ -115,32 +102,28 @@ class Evidence:
         if self._dates is not None:
             return replace(self._dates.column(), nullable=nullable), ""
         numbers, note = kinds[int] + kinds[float], ""
-        if numbers and self._reading.parses:
-            del kinds[_SheetError]
-            if kinds[str] * RARE <= numbers:
-                del kinds[str]
-            elif kinds[str] < numbers and not kinds[_Code] and self._declared is None:
-                note = f"column {self._name} was read as text, because it has {self._example[:40]!r} among its numbers"
+        if self._reading.parses and self._declared is None and 0 < kinds[str] < numbers:
+            note = f"column {self._name} was read as text, because it has {self._example[:40]!r} among its numbers"
         type_ = self._type(set(kinds)) if self._declared is None else self._declared.type
         if type_ == "int64" and self.largest > _EXACT_MAX:
             type_ = JSON if self.largest >= 2**63 and self._declared is None else EXACT if nullable else type_
         is_parsed = type_ == JSON and set(kinds) == {int}
         return Column(self._name, type_, "integer" if is_parsed else "", nullable=nullable), note
 
-    def as_part(self, fixed: Column, rows: int) -> Column:
-        """The column of a part of a table: `fixed`, unless the cells need another type. A minority
-        of cells that are no numbers become row errors. Raises InvalidArgument."""
+    def as_part(self, fixed: Column, rows: int, *, is_given: bool) -> Column:
+        """The column of a part of a table: `fixed`, unless the cells need another type. `is_given`:
+        by the user, so that cells of other types are row errors. Raises InvalidArgument."""
         values = self.kinds.total() - self.kinds[type(None)]
         same = replace(fixed, nullable=fixed.nullable or values < rows)
         if self._dates is not None and values:
             own = self._dates.column(fixed.format)
-            has_same_zone = (own.offset_s is None) == (fixed.offset_s is None)
-            return replace(same, format=own.format, offset_s=fixed.offset_s if has_same_zone else own.offset_s)
+            return replace(same, format=own.format, offset_s=own.offset_s)
         if not values or self._declared is not None or fixed.type in (TEXT, JSON, DATE):
             return same
         fitting = self.kinds[bool] if fixed.type == "bool" else self.kinds[int] + self.kinds[float]
-        if self.kinds[_Code] or 2 * fitting < values:
+        if fitting < values and not is_given:
             return self.column(rows)[0]
+        same = replace(same, nullable=same.nullable or fitting < values)  # \N is a missing number
         if dtype_of(fixed) == "float64" and self.largest > _EXACT_MAX and not self.kinds[float]:
             return replace(same, type=EXACT)
         return replace(same, type="float64") if self.has_fractions else same
@@ -174,11 +157,15 @@ def value_of(cell: object, column: Column, reading: Reading) -> object:
         if cell is None or cell != cell:
             return None
     elif type_ in (TEXT, JSON, BYTES) and not column.format:
-        is_marker = cell in reading.markers and column.name not in reading.verbatim
-        if reading.parses and (is_marker or not cell.strip()):
+        markers = reading.markers.get(column.name)
+        if reading.parses and (cell in PANDAS_MARKERS if markers is None else cell in markers or not cell.strip()):
             return None
     elif cell.strip().lower() in MISSING:
         return None
+    elif (notation := reading.notations.get(column.name)) is not None:
+        if notation.is_ambiguous and may_be_grouped(cell):
+            raise RowError(f"holds {cell[:40]!r}, which {POINT_HINT}")
+        cell = _with_point(cell, notation)
     if type_ == TEXT:
         return cell if isinstance(cell, str) else _as_text(cell, column)
     if type_ == JSON and not column.format:

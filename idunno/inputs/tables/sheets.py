@@ -33,15 +33,16 @@ class Sheet(RowList):
         # A user may have touched the last cell that a sheet can have.
         end = next(i for i in range(len(grid.records), 0, -1) if not is_blank(grid.records[i - 1]))
         records = grid.records[layout.first : end]
-        if grid.fill_merged(layout):
+        if not want.is_literal and grid.fill_merged(layout):
             self.note = "; ".join(filter(None, (self.note, "merged cells were repeated in each of their rows")))
         _check_zeros(content, name, grid, layout, want)
         rows: list[list[object] | Bad] = []
         text_mask = [want.is_text(i) or want.is_untyped for i in range(len(layout.indices))]
+        numbers = set(want.numbers(layout.indices))
         for record in records:
             cells = [record[index] for index in layout.indices]
             if layout.notation != Notation():
-                cells = [cell if want.is_text(i) else _in_plain_notation(cell, layout) for i, cell in enumerate(cells)]
+                cells = [_in_plain_notation(record[i], layout) if i in numbers else record[i] for i in layout.indices]
             rows.append([_as_shown(cell) if text else cell for cell, text in zip(cells, text_mask, strict=True)])
         kept = kept_columns(layout.header, want).items()
         kept_table = of_values({name: _kept_cells(records, index) for name, index in kept}) if kept else None

@@ -131,7 +131,7 @@ class Typed(Layer):
         good = [index for index in range(len(chunk.ids)) if index not in cells.bad] if cells.bad else range(cells.rows)
         errors: dict[int, str] = {}  # by position among the good rows
         if is_frame:
-            frame = Frame(self._arrays(cells, schema, errors), cells.rows)
+            frame = Frame(self._arrays(cells, schema, errors), cells.rows, cells.arrow and cells.arrow.index)
             frame = frame[[at for at in range(cells.rows) if at not in errors]] if errors else frame
             bad = cells.bad | {good[at]: Bad(error) for at, error in errors.items()}
             return Chunk(chunk.ids, Converted({self._signature.inputs[0].name: frame}, bad), chunk.kept, self.origin)
@@ -161,8 +161,10 @@ class Typed(Layer):
             native = [column for column in schema if column.type == arrow_columns.NATIVE]
             table = arrow.table.select([list(cells.columns).index(column.name) for column in native])
             return arrow_columns.native_columns(table, native, as_values=not self._signature.typed)
-        found = {column.name: arrow_columns.cast_text(cells.columns[column.name], column) for column in schema}
+        found: dict[Name, Any] = {}
         for column in schema:
+            notation = self._reading.notations.get(column.name)
+            found[column.name] = arrow_columns.cast_text(cells.columns[column.name], column, notation)
             if found[column.name] is None:
                 words, positions = arrow_columns.distinct(cells.columns[column.name])
                 wrong: dict[int, str] = {}

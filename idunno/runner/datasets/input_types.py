@@ -21,6 +21,7 @@ from idunno.inputs.common.column_matching import column_spec, fold_name
 from idunno.inputs.common.rows import base_of
 from idunno.inputs.tables.arrow_columns import NATIVE
 from idunno.inputs.tables.columnar import Columnar
+from idunno.inputs.tables.dates import mixed_offsets
 from idunno.inputs.tables.delimited import Delimited
 from idunno.inputs.tables.schemas import dtype_of
 from idunno.jobs.datasets.pieces import TYPE, Types
@@ -144,7 +145,9 @@ def hold_to(reader: SplitReader, types: Types, signature: Signature, given: Mapp
     late = {name: replace(evidence[name].column(rows)[0], nullable=True) for name in types.empty if name in evidence}
     types = replace(types, frame=tuple(late.get(column.name, column) for column in types.frame))
     reader.schema = tuple(
-        evidence[fixed.name].as_part(fixed, rows) if fixed.name in evidence else replace(fixed, nullable=True)
+        evidence[fixed.name].as_part(fixed, rows, is_given=fixed.name in given)
+        if fixed.name in evidence
+        else replace(fixed, nullable=True)
         for fixed in _with_nulls_of_file(reader, types.frame)
     )
     for at, (column, fixed) in enumerate(zip(reader.schema, types.frame, strict=True)):
@@ -154,6 +157,8 @@ def hold_to(reader: SplitReader, types: Types, signature: Signature, given: Mapp
         if column.type != fixed.type and not (takes_frame(signature) and dtype_of(column) == dtype_of(fixed)):
             raise misfit(column.name, column.type, fixed.type, is_kept=is_kept)
         if column.offset_s != fixed.offset_s:
+            if None not in (column.offset_s, fixed.offset_s):
+                raise mixed_offsets(column)
             advice = _zone_advice(has_zone=fixed.offset_s is not None)
             raise InvalidArgument(f"the column {column.name!r} has a time zone in only some of the files: {advice}")
         if column.nullable != fixed.nullable and takes_frame(signature) and signature.kind not in ESTIMATORS:

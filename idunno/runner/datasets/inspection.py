@@ -13,6 +13,7 @@ from idunno.formats.detection import GZIP, HEAD_BYTES, ZSTD, check_not_orc, kind
 from idunno.inputs.common import decompression
 from idunno.inputs.common.record_file import HEAD_BYTES_MAX, RecordFile
 from idunno.inputs.common.rows import HEAD_ROWS, NoRows, Reader, base_of
+from idunno.inputs.common.text_head import read_head
 from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.json_files import NotJson
 from idunno.ipc.control import Inspect, Inspected
@@ -100,7 +101,7 @@ def _text(request: Inspect) -> Layout | None:
     copied, size = os.path.getsize(request.path), request.piece.files[0][1]
     shift = 0 if window is None else window.start - window.head
     is_cut = copied + shift < size
-    head = _head_bytes(request.path) if window is None else window.head
+    head = _head_bytes(request.path, request.piece.kind) if window is None else window.head
     if is_cut and not head:
         return None
     try:
@@ -124,13 +125,15 @@ def _text(request: Inspect) -> Layout | None:
     return Layout([b - a for a, b in pairwise(rows)], [b - a for a, b in pairwise(offsets)], text, kept)
 
 
-def _head_bytes(path: str) -> int:
+def _head_bytes(path: str, kind: str) -> int:
     """More lines than the detection of a format reads. 0: there are no more, or they are
     compressed or recoded."""
     with open(path, "rb") as file:
         if file.peek(4).startswith((GZIP, *ZSTD, b"PK")) or decompression.text(file) is not file:
             return 0
+        sampled = read_head(file).end if kind == "csv" else 0
         for count, line in enumerate(line for line in file if line.strip()):
-            if count > HEAD_ROWS or (count > 3 and file.tell() - len(line) > HEAD_BYTES_MAX):
+            start = file.tell() - len(line)
+            if start >= sampled and (count > HEAD_ROWS or (count > 3 and start > HEAD_BYTES_MAX)):
                 return file.tell() if line.endswith(b"\n") else 0
     return 0

@@ -36,7 +36,8 @@ from idunno.formats.table_parts import Value, folder_values
 from idunno.inputs.common.column_matching import fold_name
 from idunno.inputs.common.record_file import RecordFile
 from idunno.inputs.common.rows import HEAD_ROWS, Budget, Reader
-from idunno.inputs.tables.columnar import INDEX, Columnar
+from idunno.inputs.common.stored_index import INDEX
+from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.constants import scalar_of
 from idunno.inputs.tables.json_files import JsonLines
 from idunno.ipc.control import Inspected, UniteKept, Wanted

@@ -20,7 +20,7 @@ from idunno.formats.outputs import Form, Vector
 from idunno.formats.table_builder import OutputMisfit, TableBuilder
 from idunno.formats.values import Values, as_list, values_of
 from idunno.inputs.common.rows import RowId
-from idunno.inputs.tables.columnar import INDEX
+from idunno.inputs.common.stored_index import INDEX
 from idunno.inputs.tables.constants import scalar_of
 from idunno.jobs.datasets.notes import Notes
 from idunno.jobs.datasets.pieces import WITHOUT_COLUMNS, Scoring

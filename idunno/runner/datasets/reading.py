@@ -70,7 +70,7 @@ def open_table(path: str, piece: Piece, signature: Signature, options: Options, 
     signature = as_read(signature)
     want = column_spec(signature, options)
     takes_all = takes_raw(signature) and not want.names and not signature.stepwise
-    named = set(map(fold_name, (*want.names, *want.keep)))
+    named = set(map(fold_name, (*want.names, *want.keep, *want.drop)))
     constants = tuple(
         (key, value.text if isinstance(value, TypedText) and not is_parquet else value)
         for key, value in piece.partition.items()
@@ -110,8 +110,9 @@ def _open_with_gaps(path: str, piece: Piece, signature: Signature, want: ColumnS
         return open_by_content(path, piece.kind, signature, want, Plan())
     except MissingColumns as error:
         lacking = error.features or [error.kept]
-        if error.kept in want.keep:
-            want = replace(want, keep=tuple(name for name in want.keep if name != error.kept))
+        if error.kept in (*want.keep, *want.drop):
+            keep, drop = (tuple(name for name in names if name != error.kept) for names in (want.keep, want.drop))
+            want = replace(want, keep=keep, drop=drop)
         elif len(lacking) >= len(want.names) or dict(want.constants).keys() & lacking:
             raise
         elif required := [name for name in lacking if name not in piece.optional]:

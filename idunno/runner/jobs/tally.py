@@ -4,7 +4,7 @@
 #         whole if the model rejects all its rows, and their neighbours too if they are few.
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Final
 
 from idunno.inputs.common.rows import Bad
@@ -38,14 +38,10 @@ class Tally:
     def is_all_rejected(self) -> bool:
         return bool(self._rejected) and not self.done
 
-    def check(self, withheld: Sequence[str] = ()) -> None:
-        """Raises BatchRejected if the model rejected rows, and succeeded on none. `withheld`: kept
-        columns that it did not get."""
+    def check(self) -> None:
+        """Raises BatchRejected if the model rejected rows, and succeeded on none."""
         if self.is_all_rejected:
-            name = next((name for name in withheld if repr(name) in self._first.reason), "")
-            hint = f": the model does not get the kept column {name}; keep all columns to send it too" if name else ""
-            failure = OutputRejected if self._first.for_output else BatchRejected
-            raise failure(self._rejected, self._first.reason + hint)
+            raise (OutputRejected if self._first.for_output else BatchRejected)(self._rejected, self._first.reason)
 
 
 def with_advice(error: BatchRejected, signature: Signature) -> BatchRejected:

@@ -40,7 +40,8 @@ class Restorer:
     @property
     def training(self) -> Training:
         precision = "float32" if self.float32 else "float64" if self._has_types else ""
-        return Training(tuple(name for name, column in self.columns.items() if column.needs_cells), precision)
+        categories = tuple(name for name, column in self.columns.items() if column.needs_cells)
+        return Training(categories, precision, len(self.columns) if self._is_positional else 0)
 
     @property
     def has_categories(self) -> bool:
@@ -64,7 +65,7 @@ class Restorer:
             columns[label] = _cast(columns[label], type_)
         if columns.keys() < self._order.keys():  # pandas' `reindex` takes longer than a compiled model
             columns = dict.fromkeys(self._order, np.full(len(given), np.nan)) | columns
-        return {first.name: Frame(columns, len(given))}
+        return {first.name: Frame(columns, len(given), given.index if isinstance(given, Frame) else None)}
 
     def note(self, specs: Sequence[TensorSpec], arrays: Mapping[str, Any], origin: Origin, has_run: bool) -> str:
         """About categories that are new to the model."""

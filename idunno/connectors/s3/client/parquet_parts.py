@@ -22,7 +22,8 @@ from idunno.formats.parquet_files import (
 )
 from idunno.formats.table_parts import Part
 from idunno.formats.writers import in_groups, parquet_writer
-from idunno.inputs.tables.columnar import index_columns, overflowing_columns
+from idunno.inputs.common.stored_index import INDEX, index_columns
+from idunno.inputs.tables.columnar import overflowing_columns
 from idunno.inputs.tables.row_groups import batches_of_group
 from idunno.models.columns import listed
 
@@ -74,7 +75,7 @@ def _opened(part: Part, unit: str) -> Iterator[Any]:
 def _own_columns(part: Part, schema: Any) -> Any:
     if len(set(schema.names)) < len(schema.names):
         raise InvalidArgument(f"several columns of {part.path} have the same name: give each a unique name")
-    index = index_columns(schema)  # pandas stores it for some parts only
+    index = [name for name in index_columns(schema) if name.startswith(INDEX)]  # pandas stores it for some parts only
     pandas = {key: value for key, value in (schema.metadata or {}).items() if key == b"pandas"}
     return pa.schema([field.with_nullable(True) for field in schema if field.name not in index], pandas)
 

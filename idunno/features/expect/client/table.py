@@ -144,7 +144,7 @@ def _numbered_header(path: str) -> tuple[str, ...]:
     """The names in a first line such as 0,1,2,prediction, which pandas writes for an array. Above
     labels that are words, a reader would take it for a row."""
     with open(path, "rb") as file, suppress(InvalidArgument):  # the reader reports it
-        names = tuple(filter(None, next(iter(head_of_text(decompression.text(file))), [])))
+        names = tuple(filter(None, next(iter(head_of_text(decompression.text(file))[1]), [])))
         if re.match(r"0,1,(2,|\D)", ",".join(names)) and not is_number(names[-1]):
             return names
     return ()

@@ -15,10 +15,10 @@ from idunno.features.expect.client.table import ExpectedTable
 from idunno.inputs.common.cells import is_empty
 from idunno.inputs.common.column_matching import column_spec
 from idunno.inputs.common.fields import as_spelled_in
-from idunno.inputs.tables.records import category_columns
-from idunno.inputs.tables.schemas import Evidence, Reading, values_of
+from idunno.inputs.tables.records import category_columns, text_reading
+from idunno.inputs.tables.schemas import Evidence, values_of
 from idunno.inputs.tensors.raw_inputs import as_bodies
-from idunno.models.columns import MISSING_MARKERS, PANDAS_MARKERS
+from idunno.models.columns import MISSING_MARKERS
 from idunno.models.signature import BYTES, DATETIME, TEXT, Column, Signature, takes_frame, takes_raw
 
 ALONE_ROWS_MAX: Final = 1_000
@@ -113,15 +113,14 @@ def _fits_json(table: ExpectedTable, inputs: Inputs, categories: Collection[str 
 
 
 def _json_cells(table: ExpectedTable, name: str, signature: Signature, categories: Collection[str | int]) -> list[Any]:
-    """The cells with the type that the whole column has: beside 01067, 12 is text too."""
+    """The cells with the type that the whole column has: beside a word, 12 is text too."""
     cells = table.cells(name)
     if not table.is_text:
         return [cell if cell == cell else None for cell in cells]
     declared = next((column for column in signature.schema if column.name == name), None)
     if name in categories or (declared is not None and declared.type in (DATETIME, BYTES)):
         declared = Column(name, TEXT)
-    markers = PANDAS_MARKERS if signature.training is None else MISSING_MARKERS
-    reading = Reading(parses=True, markers=markers if takes_frame(signature) else ())
+    reading = text_reading(signature, [name])[1]._replace(parses=True)
     evidence = Evidence(name, declared, reading)
     evidence.add(Counter(cells).items())
     column, _ = evidence.column(len(cells))
