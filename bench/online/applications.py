@@ -143,6 +143,8 @@ def deploy_table_models(client: idunno.Cluster, folder: Path) -> None:
     files |= {"ratios.py": RATIOS.format("float64").encode(), "narrow.py": RATIOS.format("float32").encode()}
     for name, content in files.items():
         (folder / name).write_bytes(content)
+        if name.endswith(".py"):
+            (folder / name).with_suffix(".toml").write_text("batch = true\n")
         client.deploy(Path(name).stem, folder / name)
     for number, stages in enumerate(OF_TABLES):
         client.set_application(f"app{number}", stages.split())

@@ -62,6 +62,7 @@ def save_models(folder):
         (folder / f"{name}.requirements.txt").touch()  # the node's own packages
     (folder / "code").mkdir()
     (folder / "code/model.py").write_text(f"import pandas\n{CODE}")
+    (folder / "code/model.toml").write_text("batch = true\n")
     (folder / "code/requirements.txt").touch()
 
 

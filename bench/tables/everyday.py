@@ -97,7 +97,8 @@ class Contest:
         if self.options.no_install:
             (folder / "requirements.txt").write_text("")
         if not accelerate:
-            (folder / "model.toml").write_text("accelerate = false\n")
+            with (folder / "model.toml").open("a") as settings:
+                settings.write("accelerate = false\n")
         for file in ("with_fastapi.py", "scorer.py") if web else ():
             shutil.copy(PEERS / file, folder)
         # --max-workers promises replicas, so that the app may use all cores, as the model does.

@@ -5,24 +5,22 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
 from typing import Any, Final, TypeAlias
 
 import numpy as np
 
 from idunno.formats.typed_cells import TypedCell
 
-TOLERANCE: Final = 1e-3
-"""Relative to a field's largest value. Needed because batching changes the order of sums."""
-TOLERANCE_FLOAT16: Final = 1e-2
+ROUNDING_FLOAT16: Final = 1e-2
+ROUNDING_FLOAT32: Final = 5e-5
+ROUNDING_FLOAT64: Final = 1e-10
+"""Relative to a field's largest value. Batching changes the order of sums, in each layer."""
 TOLERANCE_EQUAL: Final = 1e-5
-"""Also relative to the largest value. Outputs that differ by less are equal."""
-ROUNDING: Final = 1e-7
-"""Relative to the largest value of all fields, since a field may hold only their rounding errors.
-That value is capped at 1, or a timestamp would hide every other field."""
-RERUNS: Final = 4
-"""Of a spot check that has found a difference. A random label often repeats once by chance."""
+"""Also relative to the largest value. Outputs that differ by less tell no rows apart."""
+NEGLIGIBLE: Final = 0.01
+"""A field may hold only the rounding errors of the others. So it counts as at least this share of
+their largest value. That value is capped at 1, or a timestamp would hide every other field."""
 
 Array: TypeAlias = np.ndarray[Any, Any]
 Path: TypeAlias = tuple[object, ...]
@@ -30,15 +28,16 @@ Fields: TypeAlias = dict[Path, Array]
 
 
 class Baseline:
-    """One output of some rows, each of which was run alone."""
+    """One output of some rows, each of which was run alone. Numbers may differ by the rounding of
+    their type, or by `tolerance` if that is more."""
 
-    def __init__(self, alone: Sequence[Any], tolerance: float = TOLERANCE) -> None:
+    def __init__(self, alone: Sequence[Any], tolerance: float = 0.0) -> None:
         self._rows, self._tolerance = [dict(_fields(value)) for value in alone], tolerance
         self._largest: dict[Path, float] = {}
         for row in self._rows:
             for path, array in row.items():
                 self._largest[path] = max(self._largest.get(path, 0.0), _largest(array))
-        self._rounding = ROUNDING * min(max(self._largest.values(), default=0.0), 1.0)
+        self._negligible = NEGLIGIBLE * min(max(self._largest.values(), default=0.0), 1.0)
         self._stable: dict[Path, Array] | None = None  # by field: the values that are not random
 
     def ignore_random(self, rerun: Sequence[Any]) -> None:
@@ -85,39 +84,20 @@ class Baseline:
             if first is None or second is None or first.shape != second.shape:
                 yield path, np.asarray(False)
             elif "f" in (kinds := {first.dtype.kind, second.dtype.kind}) and kinds <= set("biuf"):
-                atol = max(tolerance * self._largest.get(path, 0.0), self._rounding)
+                size = max(self._largest.get(path, 0.0), self._negligible)
+                atol = size * max(tolerance, min(_rounding(first), _rounding(second)))
                 yield path, np.asarray(np.isclose(first, second, rtol=0, atol=atol, equal_nan=True))
             else:
                 yield path, np.asarray(first == second)
 
 
-def fails_spot_check(together: list[Any], run_apart: Callable[[], list[Any] | None]) -> bool:
-    """Whether a few rows get other outputs in a call of their own than they got among many.
-
-    Random fields are ignored. `run_apart` makes that call. It returns None if the rows fail, as
-    code may on a column without a value, and then they show nothing.
-    """
-    apart = run_apart()
-    if apart is None or apart == together or not Baseline(apart).differs_from(together):
-        return False
-    reruns = [row for _ in range(RERUNS) for row in run_apart() or ()]
-    if len(reruns) < len(apart) * RERUNS:
-        return False
-    baseline = Baseline(apart * RERUNS)
-    baseline.ignore_random(reruns)
-    return baseline.differs_from(together * RERUNS)
-
-
-def columns_differ(one: dict[str, Any], other: dict[str, Any]) -> bool:
-    """Whether two results for the same rows differ by more than rounding."""
-    for name in one.keys() | other.keys():
-        first, second = one.get(name), other.get(name)
-        with suppress(ValueError):  # arrays have no truth value
-            if isinstance(first, list) and first == second:  # much faster
-                continue
-        if Baseline([first]).differs_from([second]):
-            return True
-    return False
+def _rounding(array: Array) -> float:
+    """Python's floats hide their type, but the values of a float32 model still fit float32."""
+    if array.dtype == np.float16:
+        return ROUNDING_FLOAT16
+    with np.errstate(over="ignore"):
+        fits = np.array_equal(array, array.astype(np.float32), equal_nan=True)
+    return ROUNDING_FLOAT32 if fits else ROUNDING_FLOAT64
 
 
 def _fields(value: Any, path: Path = ()) -> Iterator[tuple[Path, Array]]:

@@ -12,7 +12,7 @@ from __future__ import annotations
 import math
 import signal
 import struct
-from typing import Annotated, Any, Final, Literal, TypeAlias
+from typing import Annotated, Any, Final, TypeAlias
 
 import msgspec
 
@@ -210,12 +210,8 @@ class Sample(msgspec.Struct, frozen=True, tag="sample"):
     spec: DatasetSpec
     crashes: int = 0  # how many processes this sample has killed
     is_stage: bool = False  # the model's outputs are not those of the parts
-    # If the copies have so many rows, a slow model gets a short check for interacting rows.
-    hurried_rows: float = float("inf")
     keys: tuple[str, ...] = ()  # of the folders
     has_volume: bool = False  # rows may write, so they run only until one shows the outputs' form
-    # When the check across files runs. With "only", nothing but the verdict is found.
-    across: Literal["always", "if quick", "only"] = "always"
 
 
 class Direct(msgspec.Struct, frozen=True, tag="direct"):
@@ -378,7 +374,6 @@ class Sampled(msgspec.Struct, frozen=True, tag="sampled"):
     row_ns: Annotated[int, msgspec.Meta(ge=1, le=1 << 50)]
     output_bytes: Annotated[int, msgspec.Meta(ge=1, le=1 << 50)]  # of one row
     note: str = ""
-    lacks_across: bool = False  # the verdict holds only if the check across files finds the same
 
 
 class Answered(msgspec.Struct, frozen=True, tag="answered"):

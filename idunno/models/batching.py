@@ -33,6 +33,13 @@ class Reason(enum.Enum):
     PASSED = "rows have the same outputs alone and together"
     PASSED_WITH_RANDOM = "rows have the same outputs alone and together, apart from random fields"
     SORTS = "the place of the output of a query changes with the other queries of a run"
+    REORDERS = "it returns its outputs in another order than their rows"
+    # Earlier releases read the next two as INTERACT, and so make one call too.
+    UNDECLARED = "as far as is known, the output of a query changes with the other queries of a run"
+    UNCHECKED = (
+        "code with a network or volume is not checked, so perhaps the output of a query changes with the other "
+        "queries of a run"
+    )
     INTERACT = "{} of a query changes with the other queries of a run"
     ALL_RANDOM = "its outputs are random, so they cannot be checked"
     FAILS_TOGETHER = "the model fails on a batch of rows that it takes alone"
@@ -47,6 +54,7 @@ _SHOWN: Final = {
     Reason.INTERACT: "{} of a row changes with the other rows of a batch",
 }
 _INTERACTING: Final = (Reason.INTERACT, Reason.SORTS)
+IF_INDEPENDENT: Final = "if each row's output depends on that row alone, add this line to model.toml: batch = true"
 
 
 class BatchPolicy(msgspec.Struct, frozen=True, gc=False):
@@ -56,7 +64,7 @@ class BatchPolicy(msgspec.Struct, frozen=True, gc=False):
     merged: bool | None = None
     """Whether different requests may share a call. None: stored by a release without it."""
     whole: bool = False
-    """A request is one call whatever the mode, and so is a job whose rows interact."""
+    """Each request and each job is one call. The mode is then ALONE."""
     size: int = 0
     """A call takes exactly this many rows; 0: any number."""
     is_specified: bool = False
@@ -70,6 +78,9 @@ class BatchPolicy(msgspec.Struct, frozen=True, gc=False):
 
     def interacting(self, what: str) -> BatchPolicy:
         return self.decide(Mode.ALONE, Reason.INTERACT, what)
+
+    def in_one_call(self) -> BatchPolicy:
+        return msgspec.structs.replace(self, mode=Mode.ALONE, merged=False, whole=True)
 
     @property
     def is_decided(self) -> bool:
@@ -87,17 +98,20 @@ class BatchPolicy(msgspec.Struct, frozen=True, gc=False):
     @property
     def rows_interact(self) -> bool:
         """Whether the check has found, or model.toml says, that rows belong together."""
-        return self.mode is Mode.ALONE and ((self.whole and self.is_specified) or self.reason in _INTERACTING)
+        return (self.whole and self.is_specified) or (self.mode is Mode.ALONE and self.reason in _INTERACTING)
 
     @property
     def explanation(self) -> str:
         """The reason, for users."""
+        if self.whole and not (self.rows_interact or self.is_untried):
+            return "its code takes a DataFrame, whose rows may affect each other"
         return _SHOWN.get(self.reason, self.reason.value).format(self.detail)
 
     @property
     def note(self) -> str:
         """A warning for a caller whose rows the check prevents from being batched, or ""."""
-        if self.mode is Mode.ALONE and self.reason in (*_INTERACTING, Reason.ALL_RANDOM, Reason.FAILS_TOGETHER):
+        reasons = (*_INTERACTING, Reason.REORDERS, Reason.ALL_RANDOM, Reason.FAILS_TOGETHER)
+        if self.mode is Mode.ALONE and not self.whole and self.reason in reasons:
             return f"each row is run by itself: {self.explanation}"
         if self.mode is Mode.MISSING_ALONE:
             return "each row with a missing value is run by itself: in a batch, such rows change outputs"

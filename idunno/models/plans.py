@@ -10,11 +10,15 @@ from typing import Annotated, Final
 import msgspec
 
 from idunno.base.errors import InvalidArgument
-from idunno.models.batching import BatchPolicy, from_stored, to_stored
+from idunno.models.batching import IF_INDEPENDENT, BatchPolicy, from_stored, to_stored
 from idunno.models.signature import Column
 
 BYTES_MAX: Final = 32 * 1024
 """The state machine keeps a plan until its job has finished, and each lease carries it."""
+ONE_CALL_CELLS_MAX: Final = 50_000_000
+"""The limit of a table that the model gets in one call: 400 MB as numbers, in about four copies."""
+ONE_CALL_BYTES_MAX: Final = 2 * 1024**3
+"""The limit of its file."""
 
 
 class Index(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -55,7 +59,7 @@ class Verdict(msgspec.Struct, frozen=True, omit_defaults=True):
         return Verdict(batched, policy.whole, missing_apart, why)
 
     def applied_to(self, policy: BatchPolicy) -> BatchPolicy:
-        if self.batched is None:
+        if self.batched is None or policy.whole:
             return policy
         mode, reason, detail = from_stored(self.batched, self.missing_apart, self.why)
         return msgspec.structs.replace(policy, mode=mode, reason=reason, detail=detail, whole=self.whole)
@@ -67,6 +71,20 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
     index: Index | None = None
     schema: tuple[Column, ...] | None = None  # for a DataFrame
     task_rows: int = 0  # the size of a stepwise model's tasks; 0: their time decides it
+
+
+def one_call_rows(count: int, width: int, file_bytes: int) -> int:
+    """The most rows of such an input that the model may get in one call."""
+    return max(1, min(ONE_CALL_CELLS_MAX // width, count * ONE_CALL_BYTES_MAX // max(1, file_bytes)))
+
+
+def check_one_call(count: int, rows_max: int) -> None:
+    """Raises InvalidArgument if the rows are too many for one call."""
+    if count > rows_max:
+        raise InvalidArgument(
+            f"the model must get all {count:,} rows in one call, but the limit for this table is {rows_max:,}: divide "
+            f"the input where rows do not belong together, or, {IF_INDEPENDENT}"
+        )
 
 
 def encode(plan: Plan) -> bytes:

@@ -101,6 +101,7 @@ class ImagePreprocessing(msgspec.Struct, AsDataclass, frozen=True, omit_defaults
     deviation: tuple[float, ...] = ()  # then divide, by channel; the stored name of `std`
     layout: str = ""  # CHW | HWC | HW | flat; "": inferred from the input's shape
     reduce_jpeg: bool = False  # before all steps, decode a large JPEG at a reduced size
+    like_pillow: bool = False  # decode as Pillow's `convert` does, which drops transparency and clips 16-bit grey
 
     @property
     def std(self) -> tuple[float, ...]:
@@ -131,6 +132,7 @@ class Column(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
     nullable: bool = False  # the input has missing values here, which change pandas' type of int64 and bool
     offset_s: int | None = None  # the time zone of the input's DATETIME cells
     categories: tuple[str | int | float, ...] = ()  # those of the whole input, if its parts have different ones
+    zone: str = ""  # such as Europe/Berlin: DATETIME cells with a UTC offset are converted to it
 
 
 class Training(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
@@ -139,6 +141,7 @@ class Training(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
 
     categories: tuple[str | int, ...] = ()  # the columns whose cells it needs unconverted, by name or position
     precision: str = ""  # the type that numbers in CSV and JSON get; "": their type does not change its outputs
+    width: int = 0  # how many columns it takes by position; 0: it knows them by name, or their number is unknown
 
 
 class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -157,7 +160,7 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     stated_version: str = ""  # the version according to the model's file, such as "1.0"
     mlflow_version: str = ""  # of the MLflow that runs the model and answers /invocations
     merged: bool | None = None  # whether different requests may share a call; None: stored by a release without it
-    whole: bool = False  # a request is one call, and so is a job unless `batched`
+    whole: bool = False  # a request is one call, and so is a job; earlier releases split that if `batched`
     missing_apart: bool = False  # rows are batched, but each row with a missing value runs alone
     timeout_s: float = 0.0  # for one call, from model.toml; 0: the default
     load_timeout_s: float = 0.0  # for loading, from model.toml; 0: the default
@@ -228,7 +231,9 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
         """Internal: how rows are divided into calls. The six fields that store it are read only
         here."""
         verdict, axes = from_stored(self.batched, self.missing_apart, self.why), (s.batch_axis for s in self.outputs)
-        return BatchPolicy(*verdict, self.merged, self.whole, self.batch, "batch" in self.sources, tuple(axes))
+        policy = BatchPolicy(*verdict, self.merged, self.whole, self.batch, "batch" in self.sources, tuple(axes))
+        # An earlier release let a sample decide on DataFrame code, the only code with `nulls`.
+        return policy.in_one_call() if self.whole or (self.nulls and policy.rows_interact) else policy
 
     def with_batching(self, policy: BatchPolicy) -> Signature:
         """Internal: the signature that stores this policy."""
@@ -253,7 +258,8 @@ def signature_name(model: str, version: int) -> str:
 
 def rules_of(signature: Signature) -> str:
     """Identifies how inputs are parsed. Signatures with equal rules parse every input alike."""
-    digest = hashlib.sha256(msgspec.json.encode((signature.inputs, signature.image)))
+    image = signature.image and replace(signature.image, like_pillow=False)  # nodes of 0.8.0 must get the same digest
+    digest = hashlib.sha256(msgspec.json.encode((signature.inputs, image)))
     return f"{RULES}:{digest.hexdigest()[:12]}"
 
 

@@ -110,7 +110,6 @@ from idunno.worker.datasets.source import Inspectors
 from idunno.worker.health.healer import Healer
 from idunno.worker.hosting.volume_access import VolumeAccess
 from idunno.worker.proofs import Proofs
-from idunno.worker.tasks.second_sampler import SecondSampler
 from idunno.worker.tasks.warm_up import WarmUps
 
 log = logging.getLogger("idunno.node")
@@ -364,9 +363,6 @@ class Parts:
         self._warm_ups: WarmUps = WarmUps(
             self._runs, self.agent.context, self.agent.background, self.peers, self.server
         )
-        self._second_sampler: SecondSampler = SecondSampler(
-            self._runs, self.agent.context, self.agent.background, self.peers, self.server
-        )
         RefusalService(self.context, self.agent.loader)
         ExampleService(self.context, self.agent.host)
         DeviceUses(self.context, self.agent.host)
@@ -427,7 +423,6 @@ class Parts:
             inspectors=inspectors,
             offload=offload,
             rng=rng,
-            sample=lambda *arguments: self._second_sampler.sample(*arguments),
             warm_up=lambda nodes, notice: self._warm_ups.send(nodes, notice),
         )
         self.datasets = DatasetService(self._runs, self.server)

@@ -10,11 +10,11 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import msgspec
 
-from idunno.base.errors import DeadlineExceeded, InvalidArgument, ModelFailed, TooLarge, from_code
+from idunno.base.errors import DeadlineExceeded, InvalidArgument, ModelFailed, RowsInteract, TooLarge, from_code
 from idunno.inputs.tensors.feeds import Group
 from idunno.ipc.activity import Activity
 from idunno.ipc.chunk_size import ChunkSize
@@ -38,7 +38,7 @@ from idunno.models import options, parameters
 from idunno.models.batching import BatchPolicy, Mode
 from idunno.runner import invocations
 from idunno.runner.batching import merging
-from idunno.runner.batching.batched_model import BatchedModel
+from idunno.runner.batching.batched_model import PASSES_NEEDED, BatchedModel
 from idunno.runner.batching.joining import Part, join
 from idunno.runner.batching.missing_values import missing_mask
 from idunno.runner.batching.request_batch import SIZE_HINT, Batch
@@ -56,10 +56,6 @@ from idunno.runner.packed_rows import PackedRowReader
 
 if TYPE_CHECKING:
     from idunno.runner.web.server import WebServer
-
-PASSES_NEEDED: Final = 8
-"""After this many requests pass the batch-invariance check, later requests skip it. A slow request
-counts once for each second."""
 
 Encoded = tuple[list[Output], list[bytes]]
 AddOutputs = Callable[[Sequence[int], Columns], None]
@@ -196,7 +192,7 @@ class BatchRunner:
             self._observer,
             contributions=contributions,
             typed=chosen.typed and not tensors,
-            row_errors=row_errors,
+            row_errors=row_errors and not model.policy.whole,
         )
         return _BatchRun(model, context, self._explained_size if contributions else self._chunk_size, tensors=tensors)
 
@@ -225,10 +221,7 @@ class RequestVerdicts:
         """A request's few rows may pass by chance, so a pass is kept only after PASSES_NEEDED."""
         if found is self.policy(stored):
             return
-        if stored.whole and not found.whole:  # it must not change how other callers' tables are run
-            self._passes, self._kept = -math.inf, None
-            return
-        has_passed = found.whole or found.mode is Mode.TOGETHER
+        has_passed = found.mode is Mode.TOGETHER
         self._passes += max(1.0, time.monotonic() - began_s) if has_passed else 0
         if not has_passed or self._passes >= PASSES_NEEDED:
             self._kept = stored, found
@@ -319,7 +312,7 @@ class _BatchRun:
     def _run_all(self, batch: Batch, add: AddOutputs) -> None:
         for rows, positions in self._chunks(batch):
             self._run(rows, positions, batch, add)
-        if not self.context.policy.merged and not self.context.policy.whole:
+        if not self.context.policy.merged:
             _warn_unbatched(batch, self.context.policy)
 
     def _run(self, rows: Group, positions: Sequence[int], batch: Batch, add: AddOutputs) -> None:
@@ -329,7 +322,7 @@ class _BatchRun:
         except Expired as expired:
             self.context = self.context.with_policy(expired.policy)
             raise
-        except ModelFailed as error:  # one request may have most of the rows: retry each request alone
+        except (ModelFailed, RowsInteract) as error:  # one request may have most of the rows: retry each request alone
             each = list(merging.by_request(rows, positions, list(map(batch.request_of, positions))))
             if len(each) == 1:
                 batch.errors.setdefault(batch.request_of(positions[0]), ModelFailed(str(error)))

@@ -58,6 +58,7 @@ def cluster(running, tmp_path_factory):
             joblib.dump(model, folder / f"{name}.joblib")
             client.deploy(name, folder / f"{name}.joblib")
         (folder / "months.py").write_text(CODE)
+        (folder / "months.toml").write_text("batch = true\n")
         client.deploy("months", folder / "months.py")
         yield client
 
@@ -183,6 +184,7 @@ def ways(cluster, tmp_path_factory):
     xgb.save_model(folder / "xgb.ubj")
     lgb.booster_.save_model(folder / "lgb.txt")
     (folder / "code.py").write_text(SHARE)
+    (folder / "code.toml").write_text("batch = true\n")
     expected = {
         "xgb.ubj": xgb.predict_proba(rows)[:, 1],
         "lgb.txt": lgb.predict_proba(rows)[:, 1],

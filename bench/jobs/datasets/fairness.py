@@ -29,6 +29,7 @@ def stamping_sleeper(folder: Path, row_s: float) -> Path:
     """A model that waits `row_s` for each row, and returns when it did so."""
     path = folder / "sleeper.py"
     path.write_text(MODEL.format(row_s=row_s))
+    path.with_suffix(".toml").write_text("batch = true\n")
     return path
 
 

@@ -98,6 +98,7 @@ def sleeper(folder: Path, row_s: float) -> Path:
         "import time\nimport pandas as pd\n\ndef predict(batch: pd.DataFrame):\n"
         f"    time.sleep(len(batch) * {row_s})\n    return pd.DataFrame({{'y': batch['f0'] * 2}})\n"
     )
+    path.with_suffix(".toml").write_text("batch = true\n")
     return path
 
 
@@ -106,6 +107,7 @@ def mean_colour(folder: Path) -> Path:
     text = """<ir_version: 8, opset_import: ["": 17]>
     colour (float[N, 3, 32, 32] x) => (float[N, 3] y) { y = ReduceMean<axes = [2, 3], keepdims = 0>(x) }"""
     onnx.save(onnx.parser.parse_model(text), folder / "colour.onnx")
+    (folder / "colour.toml").write_text(f"[image]\nscale = {1 / 255}\n")
     return folder / "colour.onnx"
 
 

@@ -29,7 +29,10 @@ WRITERS = {
 }
 MODELS = {
     "array": ("def predict(batch):\n    return batch[:, 0] * 2\n", 'batch = true\ncolumns = ["f0"]\n'),
-    "frame": ("import pandas as pd\n\ndef predict(batch: pd.DataFrame):\n    return batch['f0'] * 2\n", ""),
+    "frame": (
+        "import pandas as pd\n\ndef predict(batch: pd.DataFrame):\n    return batch['f0'] * 2\n",
+        "batch = true\n",
+    ),
 }
 POLARS = """import sys
 import polars as pl

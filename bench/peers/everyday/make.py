@@ -89,5 +89,6 @@ for name, model in models.items():
     (out / name / "requirements.txt").write_text(pins)
 (out / "steps.py").rename(out / "own-step/steps.py")
 (out / "function/model.py").write_text(FUNCTION)
+(out / "function/model.toml").write_text("batch = true\n")
 (out / "row.json").write_text(json.dumps(rows.iloc[0].to_dict()))
 rows.reset_index(names="id").to_parquet(out / "rows.parquet")

@@ -19,7 +19,14 @@ from idunno.cli.common.running import result, work
 from idunno.cli.common.web_urls import web_urls
 from idunno.client.api import Cluster
 from idunno.client.fetching.stored import has_fetched, index_of
-from idunno.client.serving.signatures import HOW_TO_MERGE, ModelSignature, could_merge, known_process_ends, parts_of
+from idunno.client.serving.signatures import (
+    HOW_TO_MERGE,
+    ModelSignature,
+    could_merge,
+    in_one_call,
+    known_process_ends,
+    parts_of,
+)
 from idunno.client.serving.stored import container_of
 from idunno.features.accuracy import cli as accuracy
 from idunno.features.canary import cli as canary
@@ -264,6 +271,9 @@ def _batching(found: ModelSignature) -> Iterator[str]:
         yield "  none: the app gets one HTTP request for each request, and for each row of a job"
         return
     policy = found.batching
+    if policy.whole:
+        yield f"  it gets {in_one_call(policy)}"
+        return
     modes = {
         Mode.ALONE: "rows run one at a time",
         Mode.UNDECIDED: "the first real rows decide whether rows are batched",
@@ -272,9 +282,7 @@ def _batching(found: ModelSignature) -> Iterator[str]:
     yield f"  {modes.get(policy.mode, 'rows are batched')}{why and f': {why}'}"
     if policy.mode is Mode.MISSING_ALONE:
         yield f"  {policy.note}"
-    if policy.whole and policy.mode is not Mode.TOGETHER:
-        yield "  that is for jobs: each request is one call"
-    elif could_merge(found):
+    if could_merge(found):
         yield f"  each request gets a call of its own; {HOW_TO_MERGE}"
     elif policy.is_batched and policy.merged:
         yield "  different requests may share a call"
@@ -381,6 +389,8 @@ def image_steps(rule: ImagePreprocessing) -> Iterator[str]:
     """The preprocessing steps, in order."""
     if rule.reduce_jpeg:
         yield "large JPEGs decoded at a reduced size"
+    if rule.like_pillow:
+        yield "transparency dropped"
     if rule.channels:
         yield {"L": "converted to greyscale", "BGR": "channels in the order blue, green, red"}.get(
             rule.channels, "as RGB"

@@ -18,7 +18,7 @@ from idunno.client.serving.predictions import Prediction, Predictions, first_mod
 from idunno.client.serving.signatures import stored_signature
 from idunno.features.config.client import config_of
 from idunno.models import options, parameters
-from idunno.models.batching import Mode
+from idunno.models.batching import IF_INDEPENDENT
 from idunno.models.options import Options
 from idunno.models.results import CODES, ESTIMATORS, OUTPUT
 from idunno.models.signature import JSON, TEXT, Signature, call_timeout_s, row_size
@@ -27,10 +27,6 @@ from idunno.wire.attempts import Attempts, may_pass
 
 RETRY_S: Final = 300.0
 """Long enough for a dead node to be detected, and for another one to load the model."""
-INTERACTING: Final = (
-    "so its outputs would depend on how the data is partitioned: use `infer`, which gives it all rows together, or "
-    "per_partition=True if each partition is a unit of its own"
-)
 TENSOR_VALUES_MAX: Final = 4_096
 """For a row. Only a response in JSON is refused as too large, so that fewer rows are sent."""
 
@@ -48,13 +44,8 @@ class Plan(msgspec.Struct, frozen=True):
 
     @property
     def sent(self) -> Options:
-        """The options of a request. Kept columns never leave the executor."""
+        """The options of a request. The executor itself keeps and drops columns."""
         return Options(self.chosen.params, self.chosen.column)
-
-    @property
-    def needs_check(self) -> bool:
-        """Whether the model is code that might mix rows, and gets them in pieces all the same."""
-        return self.signature.batching.whole and not self.per_partition
 
     @property
     def adds_contributions(self) -> bool:
@@ -79,7 +70,10 @@ class Plan(msgspec.Struct, frozen=True):
     def check_may_partition(self) -> None:
         """Raises InvalidArgument."""
         if not self.per_partition and (why := _why_whole(self.signature)):
-            raise InvalidArgument(f"{self.model} needs its rows together ({why}), {INTERACTING}")
+            raise InvalidArgument(
+                f"the outputs of {self.model} would depend on how the data is partitioned: use `infer`, which gives it "
+                f"all rows together, or per_partition=True if each partition is a unit of its own; {why}"
+            )
 
     def check_params(self) -> None:
         """Raises InvalidArgument."""
@@ -90,6 +84,7 @@ class Plan(msgspec.Struct, frozen=True):
 def checked_options(
     keep: str | Sequence[str],
     keep_all: bool,
+    drop: str | Sequence[str],
     column: str,
     params: Mapping[str, Any] | None,
     on_error: str,
@@ -100,10 +95,12 @@ def checked_options(
         raise InvalidArgument(f'on_error is "raise" or "column", not {on_error!r}')
     if per_partition and on_error == "column":
         raise InvalidArgument('a partition that is one request fails as a whole: omit on_error="column"')
-    kept = (keep,) if isinstance(keep, str) else tuple(dict.fromkeys(keep))
+    kept = options.columns(keep)
     if kept and keep_all:
         raise InvalidArgument("give either the columns to keep, or keep all")
-    return options.decode(options.encode(Options(dict(params or {}), column, kept, keep_all)))
+    return options.decode(
+        options.encode(Options(dict(params or {}), column, kept, keep_all, drop=options.columns(drop)))
+    )
 
 
 async def make_plan(
@@ -137,9 +134,9 @@ def _why_whole(signature: Signature) -> str:
     if signature.inputs[0].type == JSON and signature.inputs[0].meaning == "request":
         return "it takes a request, not rows"
     policy = signature.batching
-    if policy.whole and policy.rows_interact:
-        return policy.explanation or 'batch = "request"'
-    return "a missing value changes other rows" if policy.whole and policy.mode is Mode.MISSING_ALONE else ""
+    if not policy.whole:
+        return ""
+    return policy.explanation if policy.rows_interact else IF_INDEPENDENT
 
 
 async def send(cluster: Predictions, plan: Plan, content: bytes, kind: str, tensors: bool) -> Prediction:

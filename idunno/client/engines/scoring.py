@@ -3,9 +3,6 @@
 # Rule 1: a request takes about PIECE_S, so that a slow model meets its timeout, and online traffic
 #         gets its turn.
 # Rule 2: an error that names a row belongs to that row. Any other error fails the partition.
-# Rule 3: the cluster cannot know whether table code mixes rows like these, so each block of a
-#         partition is checked: a few of its rows must get the same outputs in a request of
-#         their own.
 from __future__ import annotations
 
 import io
@@ -14,25 +11,22 @@ import logging
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from functools import lru_cache, partial
+from functools import lru_cache
 from typing import Any, Final
 
 import pyarrow as pa
-import pyarrow.compute as pc
 
-from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, ModelFailed, RowsInteract, TooLarge
+from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, ModelFailed, TooLarge
 from idunno.client.engines.backends import Backend
-from idunno.client.engines.pieces import Scores, as_json
-from idunno.client.engines.requests import INTERACTING, Plan
+from idunno.client.engines.pieces import Scores
+from idunno.client.engines.requests import Plan
 from idunno.client.serving.pieces import rows_of
 from idunno.client.serving.predictions import ROWS_MAX, encoded
 from idunno.client.serving.python_input import takes_arrow
 from idunno.client.serving.tables import MemoryTable, partition_of, table_of, write_arrow
-from idunno.formats.comparison import fails_spot_check
 from idunno.formats.values import count_of
-from idunno.inputs.common.column_matching import column_spec, fold_name, is_text_name
+from idunno.inputs.common.column_matching import column_spec, find_column, fold_name, is_text_name, match_columns
 from idunno.inputs.common.fields import as_spelled_in
-from idunno.jobs.withheld import withheld_note
 from idunno.models.columns import listed
 from idunno.models.signature import COMPILED, IMAGE, declared_columns, takes_files
 
@@ -42,7 +36,6 @@ GROWTH: Final = 4
 """A request has at most this many times the rows of the one before."""
 BLOCK_ROWS: Final = 8 * ROWS_MAX
 """Outputs may be Python objects for so many rows at once. They take hundreds of bytes each."""
-CHECKED_ROWS: Final = 8
 
 log = logging.getLogger("idunno.client")
 
@@ -60,26 +53,22 @@ def model_columns(plan: Plan) -> tuple[str, ...]:
 
 
 def inputs_of(plan: Plan, partition: MemoryTable) -> Any:
-    """What the model gets: as in a job, a kept column only if it names it."""
-    signature = plan.signature
-    named = {fold_name(name) for name in (*model_columns(plan), *(spec.name for spec in signature.inputs))}
-    spelled = as_spelled_in(list(map(str, partition.labels)), signature)
-    named |= {fold_name(str(column.name)) for column in declared_columns(spelled)}
-    names = [name for name in partition.labels if name not in plan.chosen.keep or fold_name(name) in named]
-    if not names:
-        raise InvalidArgument("all columns are kept, so none is left for the model: use keep_all=True")
+    """The columns that the model gets, as in a job. Raises InvalidArgument."""
+    signature, header = plan.signature, list(map(str, partition.labels))
+    want = column_spec(signature, plan.chosen)
     is_media = takes_files(signature) or signature.inputs[0].meaning == IMAGE
+    hidden = {find_column(header, name) for name in want.drop}
+    if not want.is_open or is_media:
+        kept = (at for at, name in enumerate(partition.labels) if name in want.keep)
+        hidden.update(at for at in kept if not (want.is_one_text and is_text_name(header[at])))
+        if want.keep and want.width is None and not (want.names or want.is_nested or want.is_one_text or is_media):
+            match_columns(header, want)  # an array of any width would take the rest without an error
+    named = {fold_name(name) for name in (*want.names, *want.inputs)}
+    named |= {fold_name(str(column.name)) for column in declared_columns(as_spelled_in(header, signature))}
+    names = [name for at, name in enumerate(partition.labels) if at not in hidden or fold_name(header[at]) in named]
+    if not names:
+        raise InvalidArgument("all columns are kept or dropped, so none is left for the model: use keep_all=True")
     return _files(partition.cells(names[0])) if is_media and len(names) == 1 else partition.select(names)
-
-
-def warn_of_withheld(plan: Plan) -> None:
-    """Where the predictor is made, since nobody reads the log of an executor."""
-    note = withheld_note(plan.signature, plan.chosen, keep_all="keep_all=True")
-    texts = list(filter(is_text_name, plan.chosen.keep))
-    if texts and column_spec(plan.signature, plan.sent).is_one_text:  # a job would take its string from there
-        note = f"the model does not get the kept {listed(texts)}: if it needs that, give column={texts[0]!r}"
-    if note:
-        log.warning("%s: %s", plan.model, note)
 
 
 def _files(cells: Any) -> Any:
@@ -158,10 +147,7 @@ class Scoring:
             else:
                 todo.append(left[len(rows) :])
                 self._adapt(len(rows), time.monotonic() - began_s)
-        scores = Scores.joined(pieces)
-        if self._plan.needs_check:
-            self._check(data, scores)
-        return scores
+        return Scores.joined(pieces)
 
     def _adapt(self, rows: int, took_s: float) -> None:
         if rows >= self._rows or took_s > PIECE_S:  # a short remainder says little
@@ -195,40 +181,8 @@ class Scoring:
             ) from None
         return bad_row
 
-    def _check(self, data: Any, scores: Scores) -> None:
-        """The spot check of rule 3. Raises RowsInteract."""
-
-        def run_apart(rows: range) -> list[Any] | None:
-            try:
-                found = self._request(data, rows)
-            except ModelFailed as error:
-                log.debug("rows %d to %d of a partition cannot be checked: %s", rows[0], rows[-1], error)
-                return None
-            return None if found.errors else as_json(found.values)
-
-        outputs = as_json(scores.values)
-        for rows in _windows(data, scores.errors):
-            first = rows.start - sum(row < rows.start for row in scores.errors)
-            if fails_spot_check(outputs[first : first + len(rows)], partial(run_apart, rows)):
-                model = self._plan.model
-                raise RowsInteract(f"the rows of a request to {model} change each other's outputs, {INTERACTING}")
-
 
 @lru_cache(maxsize=64)
 def _notes_of(model: str, version: int) -> Iterator[int]:
     """Counts a model's notes in this process. Thousands of partitions would repeat the first."""
     return itertools.count()
-
-
-def _windows(data: Any, errors: dict[int, str]) -> Iterator[range]:
-    """The rows to check: some from the middle, and some around the first missing value, which code
-    may fill from the other rows."""
-    count, starts = len(data), [len(data) // 2]
-    table = table_of(data)
-    if table is not None and (arrow := table.to_arrow()) is not None:
-        missing = (pc.index(column.is_null(nan_is_null=True), True).as_py() for column in arrow.columns)
-        starts += sorted(max(0, row - 1) for row in missing if row >= 0)[:1]
-    for first in starts if count > 1 else ():
-        last = min([count, first + min(CHECKED_ROWS, count - 1), *(row for row in errors if row >= first)])
-        if first < last:
-            yield range(first, last)

@@ -21,13 +21,12 @@ from idunno.features.execution.api import MODEL_PARTS, ModelParts
 from idunno.features.footprints.api import FOOTPRINTS, AskFootprints, Footprint
 from idunno.features.gpus.api import MODEL_DEVICES, AskDevices
 from idunno.models import vectors
-from idunno.models.batching import Mode
+from idunno.models.batching import IF_INDEPENDENT, BatchPolicy, Mode
 from idunno.models.hosted.devices import DeviceUse
 from idunno.models.hosted.needs import CPU
 from idunno.models.openai import EMBEDDINGS
 from idunno.models.options import Options
 from idunno.models.signature import (
-    DEFAULT,
     IMAGE,
     Signature,
     declares_tensors,
@@ -236,7 +235,7 @@ def _profile(table: Any, signature: Signature, exclude: tuple[str, ...]) -> tupl
     check_reference(table)
     is_path = isinstance(table, str | os.PathLike)
     name = Path(table).name if is_path else f"the given {type(table).__name__}"
-    file, kind = open_path(Path(table)) if is_path else open_value(table, signature, Options(keep=exclude))
+    file, kind = open_path(Path(table)) if is_path else open_value(table, signature, Options(drop=exclude))
     try:
         with file:
             return profile_of(name, table if is_path else file, kind, signature, exclude)
@@ -247,6 +246,12 @@ def _profile(table: Any, signature: Signature, exclude: tuple[str, ...]) -> tupl
             else " (`--reference-exclude COLUMN` leaves out a label or an id)"
         )
         raise InvalidArgument(f"{name} cannot be the reference: {error}{hint}") from None
+
+
+def in_one_call(policy: BatchPolicy) -> str:
+    """How a model with `whole` is called, and why."""
+    what = "each request and each job in one call"
+    return f"{what}: {policy.explanation}" if policy.rows_interact else f"{what}; {IF_INDEPENDENT}"
 
 
 def could_merge(signature: Signature) -> bool:
@@ -282,30 +287,16 @@ def deploy_notices(model: str, signature: Signature) -> Iterator[str]:
     if signature.mismatches is None and signature.kind in _KINDS_WITH_RELEASES:
         yield f"a worker that is not upgraded has loaded {model}, and ignores which releases saved its files; {EXPECT}"
     policy = signature.batching
-    if policy.whole and policy.rows_interact:
-        yield f"{model} gets each request and each job in one call{policy.explanation and f': {policy.explanation}'}"
+    if policy.whole:
+        yield f"{model} gets {in_one_call(policy)}"
     elif policy.mode is Mode.ALONE and policy.size != 1:
-        where = " in jobs, and each request whole" if policy.whole else ""
-        yield f"{model} runs one row at a time{where}{policy.explanation and f': {policy.explanation}'}"
+        yield f"{model} runs one row at a time{policy.explanation and f': {policy.explanation}'}"
     if policy.mode is Mode.MISSING_ALONE:
         yield f"{model}: {policy.note}"
     if could_merge(signature):
         yield f"{model} gets each request in a call of its own; {HOW_TO_MERGE}"
     yield from (f"warning: {text}" for text in signature.warnings)
-    if unknown := signature.sources.get("missing"):
-        yield (
-            f"{unknown}, so the value for a missing string is not known: it stays empty, unless the model's .toml sets "
-            'missing = "nan"'
-        )
     if signature.top_k and not any(fits_labels(spec, len(signature.labels)) for spec in signature.outputs):
         yield (f"the output size of {model} is not known: only outputs with {len(signature.labels)} values get labels")
-    if takes_raw(signature) or not any(spec.meaning == IMAGE for spec in signature.inputs):
-        return
-    source = signature.sources.get(IMAGE, "")
-    if signature.image is None:
-        yield f"{model} takes arrays, but no images: {source}; set the preprocessing under [image] in its .toml file"
-    elif source == DEFAULT and any(spec.type.startswith("float") for spec in signature.inputs):
-        yield (
-            f"no image preprocessing is set for {model}, so images are only resized and scaled: torchvision "
-            f"models also need mean and std, in a .toml file beside the model; see `idunno models {model} --toml`"
-        )
+    if signature.image is None and not takes_raw(signature) and any(one.meaning == IMAGE for one in signature.inputs):
+        yield f"{model} takes arrays, but no images: {signature.sources.get(IMAGE, '')}"

@@ -108,9 +108,9 @@ class Recorder:
             return
         self._next_s = max(self._next_s, now_s - BURST + 1)
         count, policy = group.count, context.policy
-        if policy.whole and not policy.is_batched:
+        if policy.whole:
             is_recorded = self._record(context, _Rows(group, range(count)), range(count), outputs, whole=True)
-            if is_recorded or policy.is_decided:  # undecided rows may well be independent
+            if is_recorded or policy.rows_interact:  # other rows may well be independent
                 return
         wanted = min(count, int(now_s - self._next_s) + 1)
         places, step = [i * count // wanted for i in range(wanted)], 1
@@ -216,7 +216,7 @@ def _typed_table(frame: Frame) -> Any:
     import pyarrow
 
     try:
-        table = pyarrow.Table.from_pandas(frame.to_pandas(), preserve_index=False)
+        table = pyarrow.Table.from_pandas(frame.to_pandas(), preserve_index=frame.index is not None)
     except (pyarrow.ArrowException, OverflowError):  # a column has cells of several types
         return None
     if table.column_names != list(frame.columns) or any(map(pyarrow.types.is_nested, table.schema.types)):

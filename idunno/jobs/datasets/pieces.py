@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
@@ -10,9 +11,11 @@ import msgspec
 from idunno.base.errors import InvalidArgument
 from idunno.formats.table_parts import Value
 from idunno.jobs.datasets.spec import DatasetSpec
+from idunno.models.batching import IF_INDEPENDENT
+from idunno.models.openai import GENERATING
 from idunno.models.options import Options, checked_names
 from idunno.models.plans import Verdict
-from idunno.models.signature import Column
+from idunno.models.signature import JSON, Column, Signature
 
 Natural: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 50)]
 Kind: TypeAlias = Literal["", "parquet", "csv", "jsonl", "media", "documents", "shards"]
@@ -22,8 +25,8 @@ GROUPED: Final = ("media", "documents")
 """Each file of these kinds is one row."""
 WITHOUT_COLUMNS: Final = (*GROUPED, "shards")
 INTERACTING: Final = (
-    "the model's rows affect each other, so its results would depend on how the input is split: use --per-file if "
-    "each file is a unit, or set batch = false in model.toml to run each row by itself"
+    "the model's rows may affect each other, so its results would depend on how the input is split: use --per-file "
+    f"if each file is a unit, or, {IF_INDEPENDENT}"
 )
 TYPE: Final = re.compile(r"(bool|int64|float64|string|date$)(?:\[([1-9]\d{0,5}|)\])?")
 """Of `--schema`."""
@@ -126,7 +129,6 @@ class Scoring(msgspec.Struct, frozen=True):
     spec: DatasetSpec
     types: Types
     model_version: int
-    is_checked: bool = False  # it gets the full check for interacting rows, which a sample may cut short
 
 
 class Layout(msgspec.Struct, frozen=True):
@@ -139,7 +141,16 @@ class Layout(msgspec.Struct, frozen=True):
 
 
 def options_of(spec: DatasetSpec) -> Options:
-    return Options(spec.params, spec.column, spec.keep, spec.keep_all, names=checked_names(spec.names))
+    return Options(
+        spec.params, spec.column, spec.keep, spec.keep_all, names=checked_names(spec.names), drop=spec.dropped
+    )
+
+
+def may_read(signature: Signature, kept: Collection[str]) -> bool:
+    """Whether a model's outputs may depend on kept columns that it does not declare."""
+    if not set(GENERATING).isdisjoint(signature.endpoints):
+        return any(parameter.name in kept for parameter in signature.parameters)
+    return any(spec.type == JSON and not spec.columns for spec in signature.inputs)
 
 
 def check_schema(schema: dict[str, str]) -> None:

@@ -22,8 +22,6 @@ from idunno.jobs.datasets.stored_plan import Split
 from idunno.jobs.store import ABSENT, Entry
 
 SPLITS_MAX: Final = 500_000
-CHECKED_ROWS: Final = 64
-"""Enough for the check whether rows interact."""
 MANY_TABLES: Final = 100
 """A run with more small tables groups them. Fewer cost about a second with a part for each."""
 
@@ -34,11 +32,6 @@ class RunPlan(NamedTuple):
     manifest: Manifest
     splits: list[Split]
     report: DatasetReport
-
-    def part_to_check(self) -> str:
-        """The first part with enough rows to show whether they interact, or else the largest."""
-        readable = [split for split in self.splits if not split.error and not split.is_copy]
-        return max(readable, key=lambda split: min(split.rows, CHECKED_ROWS)).part if readable else ""
 
 
 def reuse_of(spec: DatasetSpec, inputs: Inputs, manifest: Manifest, earlier: Earlier) -> Reuse:

@@ -46,7 +46,6 @@ class StoredPlan(msgspec.Struct, frozen=True):
     types: Types
     row_s: float
     pages: list[tuple[int, bytes]]  # each with the number of its first split
-    checked_part: str = ""  # the one whose Scoring `is_checked`
     delta_schema: bytes = b""  # as in Piece
 
     def split(self, number: int) -> Split:

@@ -36,6 +36,7 @@ class BuiltInPredictor(Predictor):
 
     restore: Restore | None = None
     explainer: Explainer = NO_EXPLAINER
+    is_library: bool = False  # none of its steps is code of its owner
     classes: Sequence[str] = ()  # as in Signature
     warnings: Sequence[str] = ()  # as in Signature
     applies_missing: bool = False  # the number in model.toml

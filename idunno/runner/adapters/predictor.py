@@ -15,6 +15,8 @@ import msgspec
 import numpy as np
 
 from idunno.base.errors import InvalidArgument, ModelFailed
+from idunno.inputs.common.rows import Array
+from idunno.inputs.tables.frames import Frame
 from idunno.inputs.tensors.feeds import Group, origin_of
 from idunno.models import parameters
 from idunno.models.invocations import encode_error
@@ -49,6 +51,7 @@ TABLE_ROWS_MAX: Final = 16_384
 """For a model of tables. With a quarter of this, XGBoost takes a third longer on two cores."""
 COLLECTED_MAX: Final = 1_000_000
 """The limit of chunks collected into one response. An endless stream must not take all memory."""
+_TABLE_FORMS: Final = ("array", "arrays", "frame", "values")
 
 
 class PredictorModel(Model):
@@ -59,6 +62,7 @@ class PredictorModel(Model):
         # A compiled model reads columns in place. A library gets a C-contiguous copy (batch_of).
         self.takes_any_strides = predictor.restore is not None
         self.checks_cells = predictor.independent == ROW_WISE
+        self.is_table_code = predictor.form in _TABLE_FORMS and not (predictor.is_graph or predictor.independent)
         self.explainer = predictor.explainer
         self.slots = predictor.slots
         self.web = predictor.web
@@ -147,11 +151,13 @@ class PredictorModel(Model):
         lookup has the keys as its index, which may look the same: but then a row that is run alone
         keeps its key."""
         result = self._call_function(rows, context)
-        parts = _parts(result)
-        for name, part in parts.items():
-            if is_permuted(part, rows.count) and (labels := row_labels(part)) is not None:
-                alone = _parts(self._call_function(rows.take([int(np.argmax(labels))]), context)).get(name)
-                if np.array_equal(row_labels(alone), [0]):  # type: ignore[arg-type]
+        parts, frame = _parts(result), rows.rows.get(context.signature.inputs[0].name)
+        given = frame.index if isinstance(frame, Frame) else None
+        for name, part in parts.items() if rows.count > 1 else ():
+            if (labels := row_labels(part, given)) is not None and is_permuted(labels, rows.count):
+                row = _telling_row(labels, given)
+                alone = _parts(self._call_function(rows.take([row]), context)).get(name)
+                if np.array_equal(row_labels(alone, None if given is None else given[[row]]), [0]):  # type: ignore[arg-type]
                     parts[name] = part.iloc[np.argsort(labels)]
         return parts if isinstance(result, dict) else parts[None]
 
@@ -255,6 +261,13 @@ class PredictorModel(Model):
 def _keywords(context: CallContext) -> Mapping[str, Any]:
     """A copy, since code may modify a list or a dict that it gets."""
     return deepcopy(dict(context.params)) if context.params else {}
+
+
+def _telling_row(labels: Array, given: Any) -> int:
+    """A row whose label, when it runs alone, is neither a lookup's key nor that of a new index."""
+    if given is None:
+        return int(np.argmax(labels))
+    return next(int(row) for row in np.flatnonzero(labels != np.arange(len(labels))) if given[row] != 0)
 
 
 def _parts(result: Any) -> dict[Any, Any]:

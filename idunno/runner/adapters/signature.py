@@ -6,6 +6,7 @@
 #         there is one output of any value, unless model.toml names several.
 from __future__ import annotations
 
+import zoneinfo
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -100,14 +101,16 @@ def signature_for(kind: str, predictor: BuiltInPredictor, files: Mapping[str, by
     return _with_merging(made, predictor)
 
 
-def _with_merging(signature: Signature, predictor: Predictor) -> Signature:
+def _with_merging(signature: Signature, predictor: BuiltInPredictor) -> Signature:
     policy = signature.batching
     if not policy.is_decided and predictor.independent:
         policy = policy.decide(Mode.TOGETHER, Reason.OTHER, predictor.independent)
     if policy.mode is Mode.ALONE:
         return signature.with_batching(replace(policy, merged=False))
     merged = bool(predictor.independent) or predictor.is_graph or policy.is_specified
-    return signature.with_batching(replace(policy, merged=merged, whole=not merged and predictor.form == "frame"))
+    if predictor.form == "frame" and not (merged or predictor.is_library):  # no sample proves it row-wise
+        policy = policy.decide(Mode.ALONE, Reason.UNDECLARED).in_one_call()
+    return signature.with_batching(replace(policy, merged=merged))
 
 
 def with_declared(signature: Signature, predictor: BuiltInPredictor) -> Signature:
@@ -136,7 +139,7 @@ def with_declared(signature: Signature, predictor: BuiltInPredictor) -> Signatur
 
 def _schema(predictor: Predictor, signature: Signature, settings: Parts) -> tuple[Column, ...]:
     """The library's columns, with the dates of model.toml. Raises InvalidArgument."""
-    if settings.dates and not takes_frame(signature):
+    if (settings.dates or settings.zones) and not takes_frame(signature):
         raise InvalidArgument(f"{model_toml.NAME}: dates are for a model that takes a DataFrame with untyped columns")
     columns, names = {one.name: one for one in predictor.schema}, signature.inputs[0].columns
     if unknown := [name for name in settings.integers if name not in columns or columns[name].type != "int64"]:
@@ -149,6 +152,12 @@ def _schema(predictor: Predictor, signature: Signature, settings: Parts) -> tupl
                 f"{model_toml.NAME}: dates names {name}, but the model's columns are {listed(names, 9)}"
             )
         columns[name] = replace(columns.get(name, Column(name, DATETIME)), type=DATETIME, format=format_)
+    for name, zone in settings.zones.items():
+        if name not in columns or columns[name].type != DATETIME:
+            raise InvalidArgument(f"{model_toml.NAME}: zones names {name}, which is no date column: add it to dates")
+        if zone not in zoneinfo.available_timezones() | {"UTC"}:
+            raise InvalidArgument(f"{model_toml.NAME}: {zone!r} is no time zone: give one such as Europe/Berlin")
+        columns[name] = replace(columns[name], zone=zone, naive=False)
     return tuple(columns.values())
 
 

@@ -3,9 +3,8 @@
 While the policy is undecided, rows run one at a time. As soon as two have different outputs, the
 batch-invariance check decides. Equal outputs would show nothing.
 
-Code that takes a table gets a request unsplit, so that its response matches the model's own
-library, and does not depend on what earlier rows have shown. The only exception is a model that
-returns its outputs in another order.
+Code that takes a DataFrame gets all rows in one call, so that its outputs are those that its owner
+gets. For it, the check only looks for outputs that no longer belong to their rows.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from idunno.base.errors import RowsInteract
+from idunno.base.errors import ModelFailed, RowsInteract
 from idunno.formats.comparison import Baseline
 from idunno.formats.typed_cells import to_json
 from idunno.inputs.common.rows import CHECK_ROWS, sample_indices
@@ -31,12 +30,15 @@ from idunno.runner.batching import missing_values, one_call, rejections
 from idunno.runner.batching.invariance import Check
 from idunno.runner.batching.joining import Part, join
 from idunno.runner.interface.model import BatchRejected, CallContext, Model, Resized, Results, Unit
-from idunno.runner.interface.outputs import json_row
+from idunno.runner.interface.outputs import Columns, json_row
 
 INCONCLUSIVE_MAX: Final = 3
 """After this many checks without a verdict, a process stays at one row a call."""
 SLOW_S: Final = 3.0
 """A model that takes longer for one call is not checked: a check costs at least six rows."""
+PASSES_NEEDED: Final = 8
+"""After this many requests pass the batch-invariance check, later requests skip it. A slow request
+counts once for each second."""
 UNDECIDED_ROWS_MAX: Final = 64
 """The limit of rows in one chunk of code while batching, and so their cost, is undecided."""
 
@@ -49,7 +51,7 @@ class BatchedModel(Model):
         self.signature = model.adopt(stored)
         self.policy = self.signature.batching
         self._rows_max = model.rows_max(self.signature)
-        self._checks_left = INCONCLUSIVE_MAX
+        self._checks_left, self._orders_passed = INCONCLUSIVE_MAX, 0.0
 
     def context(self, **fields: Any) -> CallContext:
         """With the version's signature and policy."""
@@ -71,19 +73,14 @@ class BatchedModel(Model):
 
     def run(self, rows: Group, context: CallContext) -> Results:
         """Raises BatchRejected if no single row is to blame, Resized, Expired, and
-        RowsInteract if a chunk shows that its job should not have been split."""
+        RowsInteract if the rows show that they should not have been split."""
         if context.unit is Unit.ONE_CALL or (context.policy.whole and context.unit is Unit.REQUEST):
             try:
                 results = self._run_unsplit(rows, context)
             except BatchRejected as error:
-                if context.unit is Unit.ONE_CALL:
-                    raise
-                blamed = rejections.blame(self.inner, rows, error, context)
-                if blamed is None:
-                    raise
-                if not context.row_errors:
+                if context.unit is Unit.REQUEST and (blamed := rejections.blame(self.inner, rows, error, context)):
                     return blamed
-                results = blamed
+                raise
         else:
             results = self._run_split(rows, context)
         if context.observer is not None:
@@ -105,46 +102,56 @@ class BatchedModel(Model):
         def run(some: Group) -> list[Any]:
             return one_call.in_signature_order(one_call.call_raw(self.inner, some, context), specs, some.count)
 
-        check = Check(specs, run, time.perf_counter, self.inner.unknown_axes)
+        check = Check(specs, run, time.perf_counter, self.inner.unknown_axes, self.inner.is_table_code)
         add_missing = add_missing and policy.reason is not Reason.LOAD_CRASHED
         try:
             return check.verdict(policy, rows.take(range(min(rows.count, CHECK_ROWS))), add_missing=add_missing)
-        except BatchRejected as error:  # it rejects each row alone, which decides nothing unless it forecasts
-            return policy.interacting("the number of outputs") if policy.whole and error.outputs > 1 else policy
+        except BatchRejected:  # it rejects each row alone, which decides nothing
+            return policy
 
     # -- all rows in one call ----------------------------------------------------------------------
 
     def _run_unsplit(self, rows: Group, context: CallContext) -> Results:
-        """A request's rows run one by one after all, if the model cannot take so many, or turns
-        out to reorder its outputs."""
+        """The policy of the results has the reason SORTS if the model seems to sort."""
         policy, began_s = context.policy, time.perf_counter()
         try:
             columns = one_call.call(self.inner, rows, context)
         except BatchRejected as error:
             self._check_resized(rows, context, error)
-            is_final = context.unit is Unit.ONE_CALL or rows.count == 1 or policy.rows_interact
-            if is_final or rejections.is_oom(error.reason) or self._takes_copies(rows, context) is not False:
-                raise
-            policy = replace(policy.decide(Mode.ALONE, Reason.FAILS_TOGETHER), whole=False)
-            return self._run_split(rows, context.with_policy(policy))
-        is_quick = time.perf_counter() - began_s < SLOW_S
-        if context.unit is Unit.REQUEST and rows.count > 1 and self._may_check(policy) and is_quick:
-            policy = self._check_if_distinct(
-                rows, context, {i: json_row(columns, i) for i in sample_indices(rows.count)}
-            )
-            if not policy.whole:
-                return self._run_split(rows, context.with_policy(policy))
+            if self._takes_only_one(rows, context):
+                advice = "to give it one row at a time, set batch = false in model.toml"
+                raise BatchRejected(rows.count, f"{error.reason}; {advice}") from error
+            raise
+        is_due = context.unit is Unit.ONE_CALL or (
+            self._orders_passed < PASSES_NEEDED and time.perf_counter() - began_s < SLOW_S
+        )
+        if is_due and rows.count > 1 and not policy.is_specified and policy.reason is not Reason.UNCHECKED:
+            policy = self._check_order(rows, columns, context)
         return Results(columns, {}, policy)
 
-    def _takes_copies(self, rows: Group, context: CallContext) -> bool | None:
-        """Whether the model takes as many copies of the first row. If so, the values of a batch
-        made it fail, and not its size. None: it rejects the row alone."""
-        for size in (1, rows.count):
-            try:
-                one_call.call_raw(self.inner, rows.take([0] * size), context)
-            except BatchRejected:
-                return None if size == 1 else False
-        return True
+    def _takes_only_one(self, rows: Group, context: CallContext) -> bool:
+        """Whether the model succeeds on the first row, but not on two copies of it."""
+        if rows.count == 1 or context.policy.is_specified or context.policy.reason is Reason.UNCHECKED:
+            return False
+        return self._outputs_of_copies(rows, context, 1) == 1 and self._outputs_of_copies(rows, context, 2) < 2
+
+    def _check_order(self, rows: Group, columns: Columns, context: CallContext) -> BatchPolicy:
+        """Raises ModelFailed if the outputs are those of the rows, but in another order."""
+        policy, began_s = context.policy, time.perf_counter()
+        outputs = {i: json_row(columns, i) for i in sample_indices(rows.count)}
+        if (some := _distinct_first(rows, outputs)) is None:
+            return policy
+        found = self.check(some, context.with_policy(replace(policy, mode=Mode.UNDECIDED)))
+        if found.reason is Reason.REORDERS and self._outputs_of_copies(rows, context, 2) == 1:
+            found = policy.decide(Mode.ALONE, Reason.SORTS)  # it aggregates by a key that these rows do not share
+        if found.reason is Reason.REORDERS:
+            raise ModelFailed(
+                "the model returns its outputs in another order than their rows: keep the index in its code, or set "
+                'batch = false in model.toml to run each row by itself, or batch = "request" to take them as they come'
+            )
+        if found.reason is not Reason.INCONCLUSIVE:
+            self._orders_passed += max(1.0, time.perf_counter() - began_s)
+        return found if found.reason is Reason.SORTS and context.unit is Unit.ONE_CALL else policy
 
     def _check_resized(self, rows: Group, context: CallContext, error: BatchRejected) -> None:
         """Raises Resized if the model is meant to return another number of outputs than it gets
@@ -152,19 +159,20 @@ class BatchedModel(Model):
         a single output: such code may just read its first row."""
         if error.columns is None:
             return
-
-        def outputs(copies: int) -> int:
-            try:
-                one_call.call_raw(self.inner, rows.take([0] * copies), context)
-            except BatchRejected as rejected:
-                return rejected.outputs
-            return copies
-
+        outputs = partial(self._outputs_of_copies, rows, context)
         is_meant = context.policy.is_specified or error.outputs > rows.count
         if is_meant or (error.outputs > 1 and (outputs(1) > 1 or outputs(2) == 1)):
             if context.observer is not None:  # no output belongs to a row
                 context.observer(context, rows, lambda row: {"number of outputs": float(error.outputs)})
             raise Resized(error.columns, rows.count)
+
+    def _outputs_of_copies(self, rows: Group, context: CallContext, copies: int) -> int:
+        """How many outputs the model returns for so many copies of the first row."""
+        try:
+            one_call.call_raw(self.inner, rows.take([0] * copies), context)
+        except BatchRejected as rejected:
+            return rejected.outputs
+        return copies
 
     # -- as few calls as the policy allows ---------------------------------------------------------
 
@@ -176,6 +184,8 @@ class BatchedModel(Model):
         if not before.is_decided:
             parts, context = self._run_until_checked(rows, context)
         policy, done = context.policy, len(parts)
+        if policy.whole and not before.whole:  # these may be only some of their caller's rows
+            raise RowsInteract
         # A check may just have shown that these rows, perhaps of several requests, are not
         # independent.
         is_batched = policy.is_batched and policy.merged == before.merged
@@ -194,10 +204,7 @@ class BatchedModel(Model):
         except BatchRejected as error:
             if (results := rejections.isolate(self.inner, rows, error, context)) is None:
                 raise
-            may_interact = context.policy.whole and context.unit is Unit.CHUNK and not rejections.is_oom(error.reason)
-        if may_interact and not results.errors and self._takes_copies(rows, context):
-            raise RowsInteract
-        return replace(results, policy=context.policy)
+            return replace(results, policy=context.policy)
 
     def _run_until_checked(self, rows: Group, context: CallContext) -> tuple[list[Part], CallContext]:
         """Run the first rows, each alone, until a check has a verdict."""
@@ -219,15 +226,20 @@ class BatchedModel(Model):
         return not policy.is_decided and self._checks_left > 0
 
     def _check_if_distinct(self, rows: Group, context: CallContext, outputs: Mapping[int, object]) -> BatchPolicy:
-        """Run the check if two of these rows have different outputs, with those two first."""
-        first, *others = outputs
-        other = next((i for i in others if _differ(outputs[first], outputs[i])), None)
-        if other is None:
+        """Run the check if two of these rows have different outputs."""
+        if (some := _distinct_first(rows, outputs)) is None:
             return context.policy
         self._checks_left -= 1  # also if the request times out meanwhile
-        policy = self.check(rows.take(list(dict.fromkeys([first, other, *sample_indices(rows.count)]))), context)
+        policy = self.check(some, context)
         self._checks_left += policy.is_decided
         return policy
+
+
+def _distinct_first(rows: Group, outputs: Mapping[int, object]) -> Group | None:
+    """A sample of the rows, with two first whose outputs differ. None: all are equal."""
+    first, *others = outputs
+    other = next((i for i in others if _differ(outputs[first], outputs[i])), None)
+    return None if other is None else rows.take(list(dict.fromkeys([first, other, *sample_indices(rows.count)])))
 
 
 def _differ(one: object, other: object) -> bool:

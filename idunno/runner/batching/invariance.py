@@ -17,13 +17,12 @@ import numpy as np
 from msgspec.structs import replace
 
 from idunno.base.errors import ModelFailed
-from idunno.formats.comparison import TOLERANCE, TOLERANCE_FLOAT16, Baseline
+from idunno.formats.comparison import ROUNDING_FLOAT16, ROUNDING_FLOAT32, Baseline
 from idunno.inputs.tensors.feeds import Group
 from idunno.models.batching import BatchPolicy, Mode, Reason
 from idunno.models.signature import TensorSpec
 from idunno.runner.batching.missing_values import missing_mask, with_missing_values
 from idunno.runner.batching.rejections import is_oom
-from idunno.runner.interface.model import BatchRejected
 from idunno.runner.interface.outputs import split_rows
 
 ALONE_S: Final = 0.5
@@ -31,6 +30,8 @@ ALONE_S: Final = 0.5
 SLOW_S: Final = 0.25
 REPEATED_ROWS: Final = 4
 """If the complete rows took SLOW_S, only so many run again beside those with missing values."""
+ROUNDING_GRAPH: Final = 1e-3
+"""A GPU may multiply float32 with ten bits."""
 
 Run: TypeAlias = Callable[[Group], list[Any]]
 """One call. It returns the outputs unsplit, in the signature's order. Raises ModelFailed."""
@@ -42,6 +43,7 @@ class Check:
     run: Run
     clock: Callable[[], float]
     unknown_axes: Collection[str] = ()
+    is_table_code: bool = False  # it gets rows that affect each other in one call
 
     def verdict(
         self, policy: BatchPolicy, rows: Group, outliers: Group | None = None, *, add_missing: bool
@@ -69,6 +71,8 @@ class Check:
         with self._guard_state(rows.take(complete[-1:])) if add_missing else nullcontext():
             rows = rows.take(sorted([*repeated, *np.flatnonzero(has_missing).tolist()]))
             second = self._compare(found, with_missing_values(rows) if add_missing else rows)
+        if second.whole:
+            return second
         return replace(found, mode=Mode.MISSING_ALONE) if second.mode is Mode.ALONE else found
 
     def with_axes(self, policy: BatchPolicy, runs: Sequence[tuple[list[Any], int]]) -> BatchPolicy:
@@ -100,15 +104,11 @@ class Check:
                 runs.append((self.run(batch), batch.count))
         except ModelFailed as error:
             failure = str(error)
-            if policy.whole and isinstance(error, BatchRejected) and error.outputs > 1:
-                return policy.interacting("the number of outputs")
         policy = self.with_axes(policy, [*((outputs, 1) for outputs in (*alone, *extra)), *runs])
         if not failure:
             return self._judge(policy, rows, alone, runs)
         if is_oom(failure):
             return policy.decide(Mode.UNDECIDED, Reason.INCONCLUSIVE, "there was no memory for a batch")
-        if policy.whole and self._outputs(rows.take([0] * (rows.count + 1))):
-            return policy.interacting("the success")  # the rows' values made it fail, not their number
         if outliers:  # every user can read the verdict, so it quotes an error only for synthetic rows
             return policy.decide(Mode.ALONE, Reason.OTHER, failure)
         return policy.decide(Mode.ALONE, Reason.FAILS_TOGETHER)
@@ -119,14 +119,19 @@ class Check:
         """`runs`: of the rows in their order, and in reverse."""
         baselines: list[Baseline] = []
         again: list[list[Any]] = []
-        changed, keeps_order, ignores_order = "", True, False
+        changed, reorders, ignores_order = "", (False, False), False
         for i, (spec, axis) in enumerate(zip(self.outputs, policy.axes, strict=True)):
-            baseline = baseline_of(spec, [split_rows(outputs[i], spec.name, axis, 1)[0] for outputs in alone])
+            singles = [split_rows(outputs[i], spec.name, axis, 1)[0] for outputs in alone]
+            baseline = baseline_of(spec, singles)
             baselines.append(baseline)
             forwards, reverse = (
                 split_rows(outputs[i], spec.name, axis, count)[: rows.count] for outputs, count in runs
             )
             if not (baseline.differs_from(forwards) or baseline.differs_from(reverse[::-1])):
+                continue
+            coarse = baseline_of(spec, singles, inner_rounding(policy))
+            is_slight = not (coarse.differs_from(forwards) or coarse.differs_from(reverse[::-1]))
+            if is_slight and self._ignores_neighbours(rows, i, axis, forwards):
                 continue
             if axis is None:
                 return policy.decide(Mode.ALONE, Reason.OTHER, f"{spec.name} belongs to the whole batch, not to a row")
@@ -136,11 +141,15 @@ class Check:
                 changed = changed or spec.name
                 in_batch = baseline_of(spec, forwards)
                 ignores_order = ignores_order or (in_batch.has_distinct_rows and not in_batch.differs_from(reverse))
-                keeps_order = keeps_order and not any(map(baseline.is_reordered_in, (forwards, reverse[::-1])))
-        if changed and keeps_order and ignores_order:
-            return policy.decide(Mode.ALONE, Reason.SORTS)
+                in_order, in_reverse = map(baseline.is_reordered_in, (forwards, reverse[::-1]))
+                reorders = reorders[0] or in_order, reorders[1] or in_reverse
+        if policy.whole and reorders == (False, True):  # its caller has sorted them as it does
+            return policy.decide(Mode.UNDECIDED, Reason.INCONCLUSIVE, "the rows are in the model's order")
+        if any(reorders):
+            return policy.decide(Mode.ALONE, Reason.REORDERS)
         if changed:
-            return replace(policy.interacting(changed), whole=policy.whole and keeps_order)
+            found = policy.decide(Mode.ALONE, Reason.SORTS) if ignores_order else policy.interacting(changed)
+            return found.in_one_call() if self.is_table_code else found
         if all(baseline.is_all_random for baseline in baselines):
             return policy.decide(Mode.ALONE, Reason.ALL_RANDOM)
         if again:
@@ -148,6 +157,16 @@ class Check:
         if not any(baseline.has_distinct_rows for baseline in baselines):
             return policy.decide(Mode.UNDECIDED, Reason.INCONCLUSIVE, "all outputs so far are equal")
         return policy.decide(Mode.TOGETHER, Reason.PASSED_WITH_RANDOM if again else Reason.PASSED)
+
+    def _ignores_neighbours(self, rows: Group, output: int, axis: int | None, together: list[Any]) -> bool:
+        """Whether the first and the last row keep their outputs among their own copies. Rounding
+        depends on the size of a batch and the place in it, but not on the values of other rows."""
+        spec, among_copies = self.outputs[output], list(together)
+        for row in (0, rows.count - 1):
+            if not (outputs := self._outputs(rows.take([row] * rows.count))):
+                return False
+            among_copies[row] = split_rows(outputs[output], spec.name, axis, rows.count)[row]
+        return not baseline_of(spec, together).differs_from(among_copies)
 
     def _run_alone(self, rows: Group) -> tuple[Group, list[list[Any]]]:
         """The rows that the model takes alone, as many as there is time for, and their outputs.
@@ -178,14 +197,19 @@ class Check:
     def _guard_state(self, row: Group) -> Iterator[None]:
         """End the process if the row has other outputs afterwards: the model has kept a synthetic
         missing value. The next process gets none."""
-        before = Baseline([self._outputs(row)])
+        before = Baseline([self._outputs(row)], ROUNDING_FLOAT32)
         yield
         if before.differs_from([self._outputs(row)]):
             raise SystemExit("missing values in the batch-invariance check have changed the model's state")
 
 
-def baseline_of(spec: TensorSpec, alone: Sequence[Any]) -> Baseline:
-    return Baseline(alone, TOLERANCE_FLOAT16 if spec.type == "float16" else TOLERANCE)
+def baseline_of(spec: TensorSpec, alone: Sequence[Any], tolerance: float = 0.0) -> Baseline:
+    return Baseline(alone, ROUNDING_FLOAT16 if spec.type == "float16" else tolerance)
+
+
+def inner_rounding(policy: BatchPolicy) -> float:
+    """A model may compute in a coarser type than that of its outputs."""
+    return ROUNDING_GRAPH if policy.merged else ROUNDING_FLOAT32
 
 
 def _shape(output: Any) -> tuple[int, ...]:

@@ -21,6 +21,7 @@ from idunno.base.text import one_line
 from idunno.inputs.common.rows import Array
 from idunno.inputs.tables.frames import Frame
 from idunno.inputs.tensors.feeds import Group
+from idunno.models.batching import Reason
 from idunno.runner.batching import one_call
 from idunno.runner.batching.joining import Part, join
 from idunno.runner.interface.model import BatchRejected, CallContext, Model, OutputRejected, Rejected, Results
@@ -44,16 +45,12 @@ def isolate(model: Model, rows: Group, error: BatchRejected, context: CallContex
 
 
 def blame(model: Model, rows: Group, error: BatchRejected, context: CallContext) -> Results | None:
-    """The results of a request whose only call has failed; None if no row fails alone.
-
-    Unless the caller wants all row errors, only the first is found, and all outputs are None.
-    """
-    if rows.count > 1 and context.policy.rows_interact:
+    """The first row that fails alone, of a request whose only call has failed; None if there is
+    none. The other rows get no outputs, since those might depend on it."""
+    if rows.count > 1 and (context.policy.rows_interact or context.policy.reason is Reason.UNCHECKED):
         return None
-    found = _Search(model, rows, context).run(error, finds_all=context.row_errors)
-    if not found.errors:
-        return None
-    return found if context.row_errors else Results({"": [None] * (rows.count - len(found.errors))}, found.errors)
+    errors = _Search(model, rows, context).run(error, finds_all=False).errors
+    return Results({"": [None] * (rows.count - len(errors))}, errors) if errors else None
 
 
 class _Search:

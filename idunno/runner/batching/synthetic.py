@@ -18,10 +18,11 @@ from msgspec.structs import replace
 from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.inputs.common.rows import Array
 from idunno.inputs.common.values import type_of
+from idunno.inputs.images.preprocessing import default_rule
 from idunno.inputs.tensors.feeds import Group
 from idunno.models.batching import BatchPolicy, Mode, Reason
 from idunno.models.signature import IMAGE, TEXT, Signature, TensorSpec
-from idunno.runner.batching.invariance import Check, baseline_of
+from idunno.runner.batching.invariance import Check, baseline_of, inner_rounding
 from idunno.runner.interface.model import CHUNK_BYTES
 from idunno.runner.interface.outputs import split_rows
 
@@ -148,7 +149,7 @@ def _check_shifted(policy: BatchPolicy, check: Check, generator: _Generator) -> 
         moved = check.run(mixed.take([-1, *range(count - 1)]))
         for i, (spec, axis) in enumerate(zip(check.outputs, policy.axes, strict=True)):
             before, after = (split_rows(outputs[i], spec.name, axis, count) for outputs in (first, moved))
-            baseline = baseline_of(spec, [before[index] for index in kept])
+            baseline = baseline_of(spec, [before[index] for index in kept], inner_rounding(policy))
             shifted = [after[(index + 1) % count] for index in kept]
             if not baseline.differs_from(shifted):
                 continue
@@ -189,7 +190,7 @@ class _Generator:
 
     def _lengths(self, spec: TensorSpec) -> tuple[int, ...]:
         lengths = [self.length if length is None else length for length in spec.row_shape]
-        rule = self.signature.image
+        rule = self.signature.image or default_rule(spec)
         if spec.meaning == IMAGE and rule is not None and rule.layout in ("CHW", "HWC"):
             channel = -3 if rule.layout == "CHW" else -1
             if spec.row_shape[channel] is None:

@@ -22,19 +22,18 @@ from idunno.jobs.cost import SAMPLE_ROWS, CostProbe
 from idunno.jobs.datasets.pieces import INTERACTING, Scoring, Types, options_of
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.models import options, parameters, plans
-from idunno.models.batching import BatchPolicy, Mode, Reason
+from idunno.models.batching import BatchPolicy
 from idunno.models.columns import listed
-from idunno.models.plans import Plan, Verdict
+from idunno.models.plans import Plan
 from idunno.models.signature import Signature, rules_of
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.datasets.input_types import arrow_type, hold_to, schema_of
-from idunno.runner.datasets.interaction import checked_across, plan_of
+from idunno.runner.datasets.interaction import plan_of
 from idunno.runner.datasets.kept_columns import first_kept, for_spark
 from idunno.runner.datasets.parts import outputs_of, stored_form
 from idunno.runner.datasets.reading import SplitReader
 from idunno.runner.datasets.type_detection import fix_types
 from idunno.runner.interface.model import Results
-from idunno.runner.jobs import verdicts
 from idunno.runner.jobs.planning import plan_source
 from idunno.runner.jobs.tasks import Task, Tasks
 
@@ -48,8 +47,6 @@ OTHERS_NS: Final = 200_000_000
 """The time for the rows of all other files."""
 SLOW_ROW_NS: Final = 2_000_000_000
 """If a row takes this long, no other file is tried."""
-QUICK_ROW_NS: Final = 2_000_000
-"""With quicker rows, the check across files takes less time than another worker may need for it."""
 
 
 class _Findings:
@@ -89,8 +86,6 @@ class Sampler:
         self._notes: list[str] = []
         self._plan: Plan | None = None
         self._probe = CostProbe()
-        self._is_hurried = self._lacks_across = False
-        self._good: list[SplitReader] = []  # those that fit the types
 
     def run(self) -> Sampled:
         spec, findings = self._request.spec, self._findings
@@ -99,10 +94,7 @@ class Sampler:
             with ExitStack() as stack:
                 readers = self._tasks.in_thread(lambda: self._open(stack))
                 types = self._fix_types(readers)
-                if self._request.across == "only":
-                    return Sampled(Types(verdict=self._only_across(readers, types)), row_ns=1, output_bytes=1)
                 self._try_all(readers, types)
-                self._check_across()
         except RowsInteract as error:
             raise RowsInteract(INTERACTING) from error
         if self._plan is None or (findings.form == "null" and (self._errors or findings.first_error)):
@@ -124,7 +116,7 @@ class Sampler:
         )
         types = replace(types, kept=pa.schema(kept).serialize().to_pybytes(), outputs=form, verdict=self._plan.verdict)
         row_bytes = 16 + findings.bytes // max(1, findings.rows)
-        return Sampled(types, self._probe.row_ns, row_bytes, "; ".join(filter(None, self._notes)), self._lacks_across)
+        return Sampled(types, self._probe.row_ns, row_bytes, "; ".join(filter(None, self._notes)))
 
     def _open(self, stack: ExitStack) -> dict[str, SplitReader]:
         readers = {}
@@ -149,7 +141,6 @@ class Sampler:
 
     def _try_all(self, readers: dict[str, SplitReader], types: Types) -> None:
         crashes = self._request.crashes
-        self._is_hurried = sum(reader.count() for reader in readers.values()) >= self._request.hurried_rows
         filled = _filled(readers)
         for path, reader in (filled[crashes - 1 :: 2] or filled) if crashes else filled:
             if crashes:  # few rows, and other ones each time
@@ -159,53 +150,20 @@ class Sampler:
             if self._findings.form == "null" or not is_costly:
                 self._try(path, reader, types)
 
-    def _check_across(self) -> None:
-        request = self._request
-        if self._plan is None or len(self._good) < 2 or request.spec.per_file or not self._model.policy.whole:
-            return
-        policy = self._policy(self._plan)
-        may_leave = request.across == "if quick" and not request.crashes and self._probe.row_ns > QUICK_ROW_NS
-        if may_leave and verdicts.is_provisional(policy) and self._plan.verdict == Verdict.of(self._passed_policy()):
-            self._lacks_across = True
-        else:
-            self._plan = self._plan_across(policy)
-
-    def _only_across(self, readers: dict[str, SplitReader], types: Types) -> Verdict | None:
-        """What the check across files finds after the first file has passed."""
-        if self._request.crashes:
-            return None
-        for _, reader in _filled(readers):
-            with suppress(InvalidArgument):  # the planner leaves the same files out
-                self._hold(reader, types)
-        return self._plan_across(self._passed_policy()).verdict if len(self._good) > 1 else None
-
-    def _plan_across(self, policy: BatchPolicy) -> Plan:
-        spec = self._request.spec
-        return plan_of(self._model, checked_across(self._model, policy, spec, self._good), spec, self._good[0])
-
-    def _passed_policy(self) -> BatchPolicy:
-        policy = self._model.policy
-        return policy if policy.is_decided else policy.decide(Mode.TOGETHER, Reason.PASSED)
-
-    def _hold(self, reader: SplitReader, types: Types) -> None:
-        """Count the file as good. Raises InvalidArgument unless it fits the types."""
-        self._tasks.in_thread(lambda: hold_to(reader, types, self._model.signature, self._request.spec.schema))
-        self._good.append(reader)
-
     def _policy(self, plan: Plan) -> BatchPolicy:
         return self._model.policy if plan.verdict is None else plan.verdict.applied_to(self._model.policy)
 
     def _try(self, path: str, reader: SplitReader, types: Types) -> None:
         spec = self._request.spec
         try:
-            self._hold(reader, types)
+            self._tasks.in_thread(lambda: hold_to(reader, types, self._model.signature, spec.schema))
             if self._plan is not None and self._findings.form != "null":
                 rows = OTHERS_NS // (len(self._request.copies) - 1) // self._probe.row_ns
                 self._time_us(path, reader, self._plan, range(reader.count())[: max(1, rows)])
                 return
             count = Count(path, "", self._rules, self._options, True, Scoring(reader.piece, spec, types, 0))
-            counted = plan_source(self._model, count, reader, self._tasks.in_thread, is_hurried=self._is_hurried)
-            plan = plan_of(self._model, self._policy(plans.decode(counted.plan)), spec, reader)
+            counted = plan_source(self._model, count, reader, self._tasks.in_thread)
+            plan = plan_of(self._model, self._policy(plans.decode(counted.plan)), spec, reader, path)
             self._probe = self._measure(path, reader, plan)
             self._plan = plan
             self._notes.append("" if plan.one_call else counted.note)

@@ -2,28 +2,24 @@
 
 from __future__ import annotations
 
-import os
 from functools import partial
 
 from msgspec.structs import replace
 
-from idunno.base.errors import InvalidArgument
+from idunno.base.errors import RowsInteract
 from idunno.ipc.control import Count, RowCount, Run, TaskResult
 from idunno.jobs.datasets.pieces import Scoring, options_of
 from idunno.models import options, plans
-from idunno.models.plans import Plan
 from idunno.models.results import column_labels
 from idunno.models.signature import rules_of
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.datasets.input_types import hold_to
-from idunno.runner.datasets.interaction import SpotChecks, checked, plan_of
+from idunno.runner.datasets.interaction import plan_of
 from idunno.runner.datasets.parts import PartEncoder
 from idunno.runner.datasets.reading import SplitReader, notes_of
 from idunno.runner.datasets.table_groups import TableGroup
 from idunno.runner.encoders.blocks import BlockEncoder
 from idunno.runner.interface.model import Observer
-from idunno.runner.jobs import verdicts
-from idunno.runner.jobs.sources import row_width
 from idunno.runner.jobs.tasks import Task, Tasks
 
 
@@ -39,12 +35,12 @@ class Splits:
         if scoring.piece.is_table_group:
             return self._group(model, request.path, scoring).count(model, scoring)
         reader = self._reader(model, request.path, scoring)
-        plan, rows = self._plan(model, reader, scoring), reader.count()
-        if plan.one_call:
-            most = verdicts.one_call_rows(rows, row_width(plan, model.signature), os.path.getsize(request.path))
-            if rows > most:
-                raise InvalidArgument(f"it has {rows:,} rows, but one call takes at most {most:,}: use smaller files")
-        return RowCount(rows, rules_of(model.signature), plan=plans.encode(plan))
+        verdict = scoring.types.verdict
+        policy = model.policy if verdict is None else verdict.applied_to(model.policy)
+        if policy.whole and scoring.piece.span is not None:  # an earlier release has planned the run
+            raise RowsInteract
+        plan = plan_of(model, policy, scoring.spec, reader, request.path)
+        return RowCount(reader.count(), rules_of(model.signature), plan=plans.encode(plan))
 
     def run(self, model: BatchedModel, request: Run, scoring: Scoring, observer: Observer | None) -> TaskResult:
         if scoring.piece.is_table_group:
@@ -53,7 +49,7 @@ class Splits:
         part = None if request.skipped else PartEncoder(scoring, column_labels(model.signature))
         encoder = part or BlockEncoder(columnar=True, typed=options.decode(request.options).typed)
         task = Task(self._tasks, model, request, reader, observer)
-        ran = task.run(encoder if scoring.spec.per_file else SpotChecks(encoder, task, model, reader))
+        ran = task.run(encoder)
         for sentence in notes_of(reader):
             task.notes.add(sentence)
         task.notes.extend(part.notes.counted() if part else [])
@@ -75,15 +71,6 @@ class Splits:
             self._close()
             self._groups[path] = self._tasks.in_thread(partial(TableGroup, path, scoring, model.signature))
         return self._groups[path]
-
-    def _plan(self, model: BatchedModel, reader: SplitReader, scoring: Scoring) -> Plan:
-        spec, verdict = scoring.spec, scoring.types.verdict
-        policy = model.policy if verdict is None else verdict.applied_to(model.policy)
-        if spec.per_file and model.policy.whole and reader.count():  # each file is checked like a job
-            policy = checked(model, model.policy, spec, reader)
-        elif scoring.is_checked and policy.whole and reader.count():
-            policy = checked(model, policy, spec, reader)
-        return plan_of(model, policy, spec, reader)
 
     def _reader(self, model: BatchedModel, path: str, scoring: Scoring) -> SplitReader:
         def open_split() -> None:

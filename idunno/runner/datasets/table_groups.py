@@ -1,6 +1,6 @@
 """Counts and scores a split of several small tables, which gives one part.
 
-Rule 1: each table is opened, checked and run like a split of its own. So its rows, notes and errors
+Rule 1: each table is opened and run like a split of its own. So its rows, notes and errors
         do not depend on its neighbours, and no call of the model has rows of two.
 Rule 2: a table's results are held back until it has passed all checks. So it fails alone.
 Rule 3: requests number the rows of the tables that could be opened and are not `left_out`.
@@ -22,7 +22,6 @@ from idunno.inputs.formats import as_file
 from idunno.ipc.control import RowCount, Run, Skipped, TaskResult
 from idunno.jobs.datasets.notes import Notes
 from idunno.jobs.datasets.pieces import Piece, Scoring, options_of
-from idunno.jobs.datasets.planning import CHECKED_ROWS
 from idunno.models import options, plans, results
 from idunno.models.plans import Plan, Verdict
 from idunno.models.results import column_labels
@@ -30,7 +29,7 @@ from idunno.models.signature import Signature, rules_of
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.batching.rejections import is_oom
 from idunno.runner.datasets.input_types import hold_to
-from idunno.runner.datasets.interaction import SpotChecks, checked, plan_of
+from idunno.runner.datasets.interaction import needs_one_call
 from idunno.runner.datasets.parts import PartRows, PartWriter
 from idunno.runner.datasets.reading import SplitReader, notes_of
 from idunno.runner.encoders.blocks import BlockEncoder
@@ -70,19 +69,10 @@ class TableGroup:
 
     def count(self, model: BatchedModel, scoring: Scoring) -> RowCount:
         """Raises RowsInteract."""
-        spec, verdict, members = scoring.spec, scoring.types.verdict, self._members(scoring.piece)
+        verdict = scoring.types.verdict
         policy = model.policy if verdict is None else verdict.applied_to(model.policy)
-        by_size = sorted(members, key=lambda member: -min(len(member.rows), CHECKED_ROWS))
-        for member in by_size if scoring.is_checked and policy.whole else ():
-            try:
-                policy = checked(model, policy, spec, member.reader) if member.rows else policy
-                break
-            except RowsInteract:
-                raise
-            except InvalidArgument:  # it fails again when it is run, and is reported then
-                continue
-        for member in members:
-            plan_of(model, policy, spec, member.reader)
+        if needs_one_call(model, policy):
+            raise RowsInteract
         plan, rows = plans.encode(Plan(Verdict.of(policy))), self.rows(scoring.piece)
         return RowCount(rows, rules_of(model.signature), plan=plan, file_rows=self._file_rows(scoring.piece))
 
@@ -206,7 +196,7 @@ class _GroupRun:
             return
         held = self._encoder_for(member)
         task = Task(self._tasks, self._model, request, reader, self._observer)
-        ran = task.run(SpotChecks(held, task, self._model, reader))
+        ran = task.run(held)
         for sentence in notes_of(reader):
             task.notes.add(sentence)
         if isinstance(held, _HeldTables):

@@ -115,6 +115,8 @@ class Model(ABC):
     call. "": it is not known."""
     checks_cells = False
     """Internal: a string or missing value that it rejects in one row, it rejects in every row."""
+    is_table_code = False
+    """Internal: if its rows affect each other, that is meant, and not an effect of padding."""
     truncation: Truncation | None = None
     """For a model that reads only a part of a long input. Its `count` takes rows and a context."""
     unknown_axes: frozenset[str] = frozenset()

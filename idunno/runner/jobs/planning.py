@@ -15,9 +15,8 @@ from idunno.inputs.common.rows import CELLS_AT_ONCE, HEAD_ROWS, Budget, Chunk, R
 from idunno.inputs.formats import has_index
 from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.ipc.control import EDGE_BYTES, Count, RowCount, Survey, Surveyed
-from idunno.jobs.withheld import withheld_note
 from idunno.models import options, parameters, plans
-from idunno.models.batching import Mode, Reason
+from idunno.models.batching import IF_INDEPENDENT
 from idunno.models.hosted.web import NO_ROUTE, WEB
 from idunno.models.kinds.interface import Truncation
 from idunno.models.openai import GENERATING
@@ -73,10 +72,8 @@ def plan_job(model: BatchedModel, request: Count, sources: Sources, in_thread: I
     return plan_source(model, replace(request, rules=rules), sources.open(request, signature, rules, Plan()), in_thread)
 
 
-def plan_source(
-    model: BatchedModel, request: Count, source: Reader, in_thread: InThread, *, is_hurried: bool = False
-) -> RowCount:
-    """Plan an open input. `request` has the complete rules. `is_hurried`: as in `check_job`."""
+def plan_source(model: BatchedModel, request: Count, source: Reader, in_thread: InThread) -> RowCount:
+    """Plan an open input. `request` has the complete rules."""
     signature, stored = model.signature, model.policy
     if signature.kind == WEB and not signature.declares_rows:
         raise InvalidArgument(NO_ROUTE)
@@ -98,31 +95,25 @@ def plan_source(
     def head() -> Iterator[Group]:
         yield from feeds(read_head(), signature)[0]
 
-    withheld = withheld_note(signature, chosen) if request.split is None else ""  # a dataset's plan has it
     unfilled = unfilled_fields(signature, read_head)
     truncation = model.truncation
     warning = model.note(head(), context) if truncation is None else _truncation_note(truncation, context, count, read)
-    is_part = request.is_part or request.split is not None
-    found = verdicts.check_job(model, context, count, read, is_part=is_part, is_hurried=is_hurried)
+    found = verdicts.check_job(model, context, count, read)
     # Without a plan, the tasks have only the version's policy.
     is_shared = found.is_decided and (
         verdicts.applies_to_version(stored, found) or not (request.may_plan or stored.is_decided)
     )
     plan = replace(verdicts.with_verdict(plan, found), task_rows=stepwise.task_rows(signature))
     if not request.may_plan:
+        if found.whole and count > 1:
+            raise InvalidArgument(f"the model needs one call, which `idunno upgrade` allows; {IF_INDEPENDENT}")
         plan = Plan()
-    apart = found.note if count > 1 and not plan.one_call else ""
-    if stored.is_batched and found.mode is Mode.ALONE and not request.may_plan:
-        apart = "the model's rows affect each other, but are split: `idunno upgrade` allows one call for a job"
-    if plan.one_call and found.reason is Reason.SORTS:
-        apart = "the model seems to sort its rows and reset their index, so outputs are not in the input's order"
-        if chosen.keeps_columns:
-            raise InvalidArgument(f"{apart}: keep the index in its code, or keep no columns")
+    apart = found.note if count > 1 else ""
     note = one_line(
-        "; ".join(filter(None, (withheld, unfilled, source.note, warning, apart))), characters_max=NOTE_CHARACTERS_MAX
+        "; ".join(filter(None, (unfilled, source.note, warning, apart))), characters_max=NOTE_CHARACTERS_MAX
     )
     width = row_width(plan, signature)
-    whole_rows = verdicts.one_call_rows(count, width, os.path.getsize(request.path)) if plan.one_call else 0
+    whole_rows = plans.one_call_rows(count, width, os.path.getsize(request.path)) if plan.one_call else 0
     return RowCount(
         count, rules, note, plans.encode(plan), whole_rows, signature.with_batching(found) if is_shared else None
     )

@@ -8,7 +8,7 @@ from contextlib import closing
 
 from msgspec.structs import replace
 
-from idunno.base.errors import Cancelled, IdunnoError, InvalidArgument, RowsInteract
+from idunno.base.errors import Cancelled, IdunnoError, InvalidArgument, ModelFailed, RowsInteract
 from idunno.base.latency import TimingTotal
 from idunno.inputs.common.rows import Budget, Chunk, Converted, Reader
 from idunno.inputs.tensors.feeds import feeds
@@ -16,7 +16,7 @@ from idunno.ipc.chunk_size import TaskChunkSize
 from idunno.ipc.control import Run, TaskResult, around
 from idunno.jobs.datasets.notes import Notes
 from idunno.models import options, parameters, plans, results
-from idunno.models.batching import BatchPolicy
+from idunno.models.batching import IF_INDEPENDENT, BatchPolicy, Reason
 from idunno.models.plans import Plan
 from idunno.models.signature import Signature, rules_of
 from idunno.runner.batching import merging
@@ -96,7 +96,10 @@ class Tasks:
             raise InvalidArgument("the model's input signature changed while the job was running: submit the job again")
         if not 0 <= task.first < task.last:
             raise InvalidArgument(f"a task has at least one row, not [{task.first}, {task.last})")
-        source = self.sources.open(task, model.signature, task.rules, plans.decode(task.plan))
+        plan = plans.decode(task.plan)
+        source = self.sources.open(task, model.signature, task.rules, plan)
+        if model.policy.whole and not plan.one_call and source.count() > 1:
+            raise RowsInteract("an earlier release has split the job, but the model needs one call: submit it again")
         encoder = BlockEncoder(columnar=chosen.columnar, typed=chosen.typed)
         return Task(self, model, task, source, None if task.only_timed else observer).run(encoder)
 
@@ -157,7 +160,7 @@ class Task:
         is_split = task.split is not None and task.last - task.first == self._source.count()
         is_suspect = tally.is_all_rejected and not (is_split or task.skipped)
         if tally.is_hopeless or tally.out_of_memory or (is_suspect and not self._takes_neighbour()):
-            tally.check(() if signature.inputs[0].columns else self._chosen.keep)
+            tally.check()
         if note := self._constant.note():
             self.notes.add(note)
         result = TaskResult(
@@ -256,22 +259,34 @@ class Task:
         for chunk in read_chunks(self._source, rows, self._budget):
             groups, bad = feeds(chunk, self._model.signature)
             for index, error in sorted(bad.items()):  # its neighbours would get other outputs without it
-                raise InvalidArgument(f"the model needs all rows in one call, but row {chunk.ids[index]} {error.error}")
+                raise self._whole_error(f"row {chunk.ids[index]} {error.error}")
             parts += [(group, group.indices) for group in groups]
             chunks.append(Chunk(chunk.ids, (), chunk.kept))
         whole, parts = Chunk.joined(chunks), merging.merge([parts], self.context.policy)
         if len(parts) > 1:
-            raise InvalidArgument("the model needs all rows in one call, but they have different shapes")
+            raise self._whole_error("the rows have different shapes")
         try:
-            return len(rows), whole, self._model.run(parts[0][0], self.context)
+            found = self._model.run(parts[0][0], self.context)
         except Resized as resized:
             if whole.kept is not None or rows != range(self._source.count()):
-                raise InvalidArgument(
-                    f"{resized}, but kept columns and a batch size need one for each row"
-                ) from resized
+                raise InvalidArgument(f"{resized}, but kept columns and stages need one for each row") from resized
             return len(rows), Chunk(range(resized.count), ()), Results(resized.columns)
-        except BatchRejected as error:  # another attempt would end alike, unless memory was short
-            raise error if is_oom(error.reason) else InvalidArgument(str(error)) from error.__cause__
+        except ModelFailed as error:  # another attempt would end alike, unless memory was short
+            if not isinstance(error, BatchRejected):
+                raise InvalidArgument(str(error)) from error
+            raise error if is_oom(error.reason) else self._whole_error(str(error)) from error.__cause__
+        sorts = found.policy is not None and found.policy.reason is Reason.SORTS
+        if sorts and (whole.kept is not None or self._task.split is not None):
+            raise InvalidArgument(
+                "the model seems to sort its rows and reset their index, so outputs would get the wrong rows: keep the "
+                'index in its code, or set batch = "request" in model.toml if they are in the order of the input'
+            )
+        return len(rows), whole, found
+
+    def _whole_error(self, what: str) -> InvalidArgument:
+        if self.context.policy.rows_interact:
+            return InvalidArgument(f"the model needs all rows in one call, but {what}")
+        return InvalidArgument(f"{what}; that fails all rows, since they are one call: {IF_INDEPENDENT}")
 
     def _takes_any(self, first: int) -> bool:
         """Whether the rest of the task is worth running, although the model has rejected all rows
@@ -311,14 +326,11 @@ class Task:
         return verdict.applied_to(self._model.policy)
 
     def _keep(self, found: BatchPolicy) -> None:
-        """Raises RowsInteract if this shows too late that the job's rows belong together."""
         before, self.context = self.context.policy, self.context.with_policy(found)
         if found.mode is before.mode and found.axes == before.axes:
             return
         if self._plan.verdict is None or verdicts.applies_to_version(self._model.policy, found):
             self._for_version = self._model.signature.with_batching(found)
-        elif verdicts.with_verdict(self._plan, found).one_call:
-            raise RowsInteract
         else:
             self._tasks.verdict = self._task.path, found
 

@@ -73,7 +73,7 @@ def infer_signature(kind: str, model: PredictorModel, setup: Setup) -> Signature
     may_try = setup.prove and not predictor.stream_only and not any(one.required for one in predictor.parameters)
     if may_try and not (predictor.outputs and predictor.independent) and not takes_raw(signature):
         signature = trial.check(signature)
-    elif not setup.prove and not signature.batching.is_decided:
+    elif not setup.prove and (signature.batching.reason is Reason.UNDECLARED or not signature.batching.is_decided):
         signature = synthetic.after_crash(signature)
     elif not signature.batching.is_decided:
         signature = signature.with_batching(synthetic.without_check(signature))
@@ -110,8 +110,8 @@ def _is_kept(path: Path) -> bool:
 def _with_effects(signature: Signature) -> Signature:
     """Decides on batching without a check, which would repeat the rows of jobs, and alter some."""
     policy = signature.batching if signature.batching.is_decided else synthetic.without_check(signature)
-    if not policy.is_decided and policy.whole:
-        policy = policy.interacting("code with a network or volume is not checked, so perhaps the output")
+    if policy.reason is Reason.UNDECLARED:
+        policy = policy.decide(Mode.ALONE, Reason.UNCHECKED)
     elif not policy.is_decided:
         why = "code with a network or volume is not checked; if its rows are independent, set `batch = true` in model.toml"
         policy = policy.decide(Mode.ALONE, Reason.OTHER, why)
@@ -142,7 +142,8 @@ class _Trial:
             return [as_one(columns)]
 
         undeclared = replace(declared, outputs=(ANY_OUTPUT,))
-        policy = synthetic.check_synthetic(undeclared, Check(undeclared.outputs, run, time.perf_counter))
+        check = Check(undeclared.outputs, run, time.perf_counter, is_table_code=self.model.is_table_code)
+        policy = synthetic.check_synthetic(undeclared, check)
         if not seen:
             self._refuse_bugs(failures, declared)
         if policy.is_untried and any(spec.loose for spec in declared.inputs):

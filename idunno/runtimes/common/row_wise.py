@@ -12,14 +12,14 @@ from typing import Any, Final
 import numpy as np
 
 from idunno.models.kinds.interface import ROW_WISE
-from idunno.runtimes.common.tables import is_element_wise, library_of
+from idunno.runtimes.common.tables import class_of, is_element_wise, library_of
 
 _CLASSES: Final = {
     "xgboost": "Booster XGBClassifier XGBRanker XGBRegressor XGBRFClassifier XGBRFRegressor",
     "lightgbm": "Booster LGBMClassifier LGBMRanker LGBMRegressor",
     "catboost": "CatBoost CatBoostClassifier CatBoostRanker CatBoostRegressor",
     "sklearn": """
-        ColumnTransformer FeatureUnion FrozenEstimator Pipeline TransformedTargetRegressor
+        ColumnTransformer FeatureUnion FrozenEstimator FunctionTransformer Pipeline TransformedTargetRegressor
         GridSearchCV HalvingGridSearchCV HalvingRandomSearchCV RandomizedSearchCV
 
         Binarizer KBinsDiscretizer LabelBinarizer LabelEncoder MaxAbsScaler MinMaxScaler Normalizer OneHotEncoder
@@ -51,6 +51,8 @@ _CLASSES: Final = {
     """,
 }
 _LISTED: Final = frozenset((library, name) for library, names in _CLASSES.items() for name in names.split())
+_WITH_STEPS: Final = ("sklearn", "imblearn", "category_encoders", "feature_engine")
+"""The libraries whose objects may hold other steps."""
 _BOOSTING: Final = "GradientBoosting"
 """Classes with this in their name hold only library internals, apart from `init`."""
 _CALLABLE_PARAMS: Final = ("kernel", "metric", "weights")
@@ -62,12 +64,22 @@ def why_independent(model: Any) -> str:
     return ROW_WISE if _is_listed(model) and all(map(_is_listed, _steps(model, set()))) else ""
 
 
+def is_library(model: Any) -> bool:
+    """Whether no step is a class or a function of its owner."""
+    libraries = {*_CLASSES, *_WITH_STEPS}
+    return all(library_of(step) in libraries and not _has_function(step) for step in (model, *_steps(model, set())))
+
+
 def _is_listed(step: Any) -> bool:
-    library, name = library_of(step), type(step).__name__
-    if (library, name) == ("sklearn", "FunctionTransformer"):
+    return (library_of(step), type(step).__name__) in _LISTED and not _has_function(step)
+
+
+def _has_function(step: Any) -> bool:
+    """Whether it passes its batch to a function that may mix rows."""
+    if class_of(step) == "sklearn.FunctionTransformer":
         undoes = step.inverse_func is None or (isinstance(step.inverse_func, np.ufunc) and not step.inv_kw_args)
-        return undoes and (step.func is None or is_element_wise(step))
-    return (library, name) in _LISTED and not any(callable(vars(step).get(key)) for key in _CALLABLE_PARAMS)
+        return not (undoes and (step.func is None or is_element_wise(step)))
+    return any(callable(getattr(step, "__dict__", {}).get(key)) for key in _CALLABLE_PARAMS)
 
 
 def _steps(value: Any, seen: set[int]) -> Iterator[Any]:
@@ -89,7 +101,7 @@ def _steps(value: Any, seen: set[int]) -> Iterator[Any]:
             yield value
         if _BOOSTING in type(value).__name__:
             parts = [getattr(value, "init", None)]
-        elif library_of(value) == "sklearn":
+        elif library_of(value) in _WITH_STEPS:
             parts = getattr(value, "__dict__", {}).values()
     for part in parts:
         yield from _steps(part, seen)

@@ -22,7 +22,7 @@ from idunno.models.signature import BYTES, DATETIME, JSON, TEXT, Column, Paramet
 from idunno.runner.adapters.built_in import extended
 from idunno.runner.interface.contributions import NO_EXPLAINER, Explainer
 from idunno.runtimes.boosters.load import xgboost_call
-from idunno.runtimes.common.row_wise import why_independent
+from idunno.runtimes.common.row_wise import is_library, why_independent
 from idunno.runtimes.common.tables import class_of, lists_targets
 from idunno.runtimes.compiled.accelerate import accelerate
 from idunno.runtimes.mlflow.scoring import Scoring
@@ -90,7 +90,8 @@ def of_folder(folder: Path, setup: Setup) -> Predictor:
             )
         predictor = with_classes(predictor, inner, {"": method})
     predictor = replace(
-        predictor,
+        extended(predictor),
+        is_library=is_library(inner),
         independent="" if lists_targets(inner, method) else why_independent(inner),
         parameters=_parameters(model),
         invoke=Scoring(model, predict).invoke,

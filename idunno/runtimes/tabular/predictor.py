@@ -18,7 +18,7 @@ from idunno.models.results import are_few
 from idunno.models.signature import DATETIME, JSON, TEXT, Column, TensorSpec
 from idunno.runner.adapters.built_in import BuiltInPredictor, extended, public_fields
 from idunno.runner.interface.contributions import Explainer
-from idunno.runtimes.common.row_wise import why_independent
+from idunno.runtimes.common.row_wise import is_library, why_independent
 from idunno.runtimes.common.tables import class_of, labels_of
 from idunno.runtimes.tabular.boosters import Booster, LightGBM, XGBoost
 from idunno.runtimes.tabular.categories import bare
@@ -29,7 +29,7 @@ from idunno.runtimes.tabular.example_types import is_opaque, like_example
 from idunno.runtimes.tabular.offsets import add_offset
 from idunno.runtimes.tabular.restore import Restorer
 from idunno.runtimes.tabular.walk import Walk, first_steps, steps_of
-from idunno.runtimes.tabular.warnings import warnings_of
+from idunno.runtimes.tabular.warnings import refuse_sparse, warnings_of
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,6 +68,8 @@ def walk_through(model: Any, setup: Setup, *, may_doubt: bool = True, takes_offs
     if settings.offset and takes_offset:
         add_offset(walk, model, settings)
     if setup.signature is None:
+        if settings.missing_number is None:
+            refuse_sparse(model, walk)
         walk.warnings = list(warnings_of(model, walk, settings))
     return walk
 
@@ -119,7 +121,7 @@ def of_model(model: Any, walk: Walk, call: Callable[[Any], Any]) -> Predictor:
         predictor = replace(predictor, inputs=inputs)
     predictor = replace(predictor, labels=labels_of(model), independent=why_independent(model))
     predictor = with_columns(predictor, walk) if predictor.form in ("array", "frame") else predictor
-    explainer = explainer_of(model, walk)
+    predictor, explainer = replace(extended(predictor), is_library=is_library(model)), explainer_of(model, walk)
     return with_findings(predictor, walk, explainer, lambda call: _predictor(model, walk, as_trained(walk, call)))
 
 

@@ -106,7 +106,7 @@ class WorkerCalls:
         leading.dispatch.reporting(request.job, PLAN, request.node)
         try:
             if machine.roster.machine_version >= 6:
-                command = _with_plan(command, request, given)
+                command = _with_plan(command, request)
             await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
         except PERMANENT_ERRORS as error:
             await self._cluster.propose(
@@ -266,20 +266,15 @@ class WorkerCalls:
             leading.reported(job, task, node)
 
 
-def _with_plan(command: PlanJob, report: PlanDone, batch_size: int) -> PlanJob:
-    """Rows that belong together are one task, unless a user has chosen a batch size. Raises
-    InvalidArgument if they are too many for one call."""
-    if not report.whole_rows:
-        return msgspec.structs.replace(command, plan=report.plan)
-    size = min(batch_size or report.queries, report.queries)
-    if size > report.whole_rows:
-        raise InvalidArgument(
-            f"the model's rows affect each other, so it must get all {size:,} in one call, but the limit for this table "
-            f"is {report.whole_rows:,}: split the input where rows do not belong together, or allow consecutive "
-            "pieces with `idunno infer --batch-size`"
-        )
-    pieces = (
-        f"the model's rows affect each other, and it gets them in pieces of {size:,}" if size < report.queries else ""
-    )
-    note = "; ".join(filter(None, (pieces, command.note)))
-    return msgspec.structs.replace(command, plan=report.plan, whole=True, task_queries=size, note=note)
+def _with_plan(command: PlanJob, report: PlanDone) -> PlanJob:
+    """Rows that may belong together are one task, whatever the batch size. Raises InvalidArgument
+    if they are too many for one call."""
+    content, rows_max = report.plan, report.whole_rows
+    if not rows_max and (plan := plans.decode(content)).verdict is not None and plan.verdict.whole:
+        # A worker of an earlier release would split the job if a sample has passed.
+        content = plans.encode(msgspec.structs.replace(plan, one_call=True))
+        rows_max = plans.one_call_rows(report.queries, len(plan.schema or ()) or 1, 0)
+    if not rows_max:
+        return msgspec.structs.replace(command, plan=content)
+    plans.check_one_call(report.queries, rows_max)
+    return msgspec.structs.replace(command, plan=content, whole=True, task_queries=report.queries)

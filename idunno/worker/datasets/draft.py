@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
@@ -14,15 +13,15 @@ from idunno.jobs.datasets.delta import ColumnHistory
 from idunno.jobs.datasets.guard import changed_options
 from idunno.jobs.datasets.inputs import Inputs, folder_of
 from idunno.jobs.datasets.manifest import Manifest
-from idunno.jobs.datasets.pieces import GROUPED
-from idunno.jobs.datasets.planning import CHECKED_ROWS, reuse_of
+from idunno.jobs.datasets.pieces import GROUPED, TABLE_KINDS, may_read
+from idunno.jobs.datasets.planning import reuse_of
 from idunno.jobs.datasets.reuse import Earlier
-from idunno.jobs.datasets.sizing import SPLITS_PER_SLOT, RowCost
+from idunno.jobs.datasets.sizing import RowCost
 from idunno.jobs.store import Entry
 from idunno.worker.datasets.run import Run
 from idunno.worker.datasets.sample import RunSample, sample
 from idunno.worker.datasets.source import Source
-from idunno.worker.datasets.workers import capacity_of, model_name, warm_up, workers_of
+from idunno.worker.datasets.workers import model_name, warm_up, workers_of
 
 GUESSED_WORKERS: Final = 8
 """So many workers start before a row's cost is known, or one for each table if those are more."""
@@ -57,7 +56,7 @@ async def draft_of(
         is_fixed = False
     first_kept, is_new = types.kept, True
     parts_stay = is_fixed or (
-        manifests.has_parts(earlier.output) and not spec.all and (spec.keep_history or spec.where)
+        manifests.has_parts(earlier.output) and not spec.all and (spec.keep_history or _leaves_parts(run, last))
     )
     if last is not None and parts_stay and not changed_options(last.options, options):
         types, first_kept, is_new = types.after(last.types), last.first_kept or last.types.kept, False
@@ -79,6 +78,11 @@ async def draft_of(
     return Draft(manifests.continuing(manifest, last) if last else manifest, note, is_new)
 
 
+def _leaves_parts(run: Run, last: Manifest | None) -> bool:
+    names = (file.name for part in (last.parts if last else ()) for file in part.inputs)
+    return bool(run.spec.where or (run.spec.selection_options and not all(map(run.selection.takes, names))))
+
+
 def _delta_columns(inputs: Inputs, last: Manifest | None) -> ColumnHistory | None:
     if inputs.delta is None:
         return None
@@ -87,6 +91,11 @@ def _delta_columns(inputs: Inputs, last: Manifest | None) -> ColumnHistory | Non
 
 def options_of_run(run: Run, inputs: Inputs, last: Manifest | None) -> dict[str, Any]:
     options = manifests.options_of_parts(run.spec, inputs.kind, (f"{key}: {kind}" for key, kind in inputs.keys.items()))
+    if last is not None and "drop" not in last.options and options.get("drop") == []:
+        # The last run hid the kept columns, as 0.8.0 did. Its results hold if no model reads them.
+        readers = filter(None, run.readers) if inputs.kind in TABLE_KINDS and not run.spec.column else ()
+        if not any(may_read(signature, run.spec.keep) for signature in readers):
+            del options["drop"]
     columns = _delta_columns(inputs, last)
     return options if columns is None else options | {"delta_columns": columns.epoch}
 
@@ -117,14 +126,11 @@ async def _sample(
         raise InvalidArgument(f"{inputs.note}, and a first run needs some to find the types of its results")
     inputs = inputs._replace(files=[file for file in inputs.files if folder_of(file.name) not in inputs.misfits])
     files, guess = len(inputs.files), min(GUESSED_WORKERS, len(workers_of(run)))
-    # Only a large split can complete the check, and too late to spare another model's results.
-    may_hurry = not (run.spec.dry_run or run.spec.batch_size) and (last is None or last.model == model_name(run))
-    hurried_rows = CHECKED_ROWS * SPLITS_PER_SLOT * capacity_of(run).slots if may_hurry else math.inf
 
     async def run_beside_starts(request: Sample) -> Sampled:
         warm_up(run, inputs, min(files, guess) if inputs.kind in GROUPED else max(files, guess))
         keys = tuple(next(iter(inputs.partitions.values())))
-        return await run.runs.sample(run, inputs, replace(request, keys=keys), run_sample)
+        return await run_sample(replace(request, keys=keys))
 
     warm_up(run, inputs, 1)
-    return await sample(source, inputs, run.spec, failed_inputs(last), run_beside_starts, hurried_rows)
+    return await sample(source, inputs, run.spec, failed_inputs(last), run_beside_starts)

@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from idunno.base.errors import IdunnoError, InvalidArgument
+from idunno.base.errors import IdunnoError, InvalidArgument, RowsInteract
 from idunno.base.tasks import for_each
 from idunno.base.text import NOTE_CHARACTERS_MAX, join_notes, one_line
 from idunno.coordinator.state_machine.schema.dataset_commands import PlanDataset
@@ -23,13 +23,12 @@ from idunno.jobs.datasets.guard import ELSEWHERE, Guard
 from idunno.jobs.datasets.inputs import Inputs, folder_of
 from idunno.jobs.datasets.manifest import MANIFEST, SUCCESS, Manifest
 from idunno.jobs.datasets.notes import cause_of
-from idunno.jobs.datasets.pieces import TABLE_KINDS, Layout, options_of
+from idunno.jobs.datasets.pieces import INTERACTING, Layout
 from idunno.jobs.datasets.planning import Planner, RunPlan
 from idunno.jobs.datasets.reuse import Earlier
 from idunno.jobs.datasets.spec import DatasetNote
 from idunno.jobs.datasets.stored_plan import StoredPlan, pages_of
 from idunno.jobs.store import Entry
-from idunno.jobs.withheld import withheld_note
 from idunno.models.columns import listed
 from idunno.worker.datasets.commit import check_gone
 from idunno.worker.datasets.conditions import overwrite_warning
@@ -56,6 +55,8 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
     last, output = found.last, found.output
     earlier, unchecked = await _earlier(run, found)
     inputs = await _without_spent_bundles(run, found, earlier)
+    if run.needs_one_file and len(inputs.files) > 1:
+        raise RowsInteract(INTERACTING)
     guard = await offload(lambda: Guard(spec, inputs, last, model_name(run))) if last else None
     if (table := found.output_table) is not None:
         advice = ELSEWHERE  # undoing the change would lose the rows that it has added
@@ -67,7 +68,7 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
     untouched = await offload(lambda: guard.check_fit(draft.manifest)) if guard else ""
     plan, planner, grown = await _plan(run, source, inputs, draft, earlier)
     replaced = await offload(lambda: guard.check_losses(plan.manifest, earlier)) if guard else ""
-    own_notes = [*await _warnings(run, inputs), *_withheld_notes(run, inputs)]
+    own_notes = await _warnings(run)
     plan = plan._replace(report=replace(plan.report, notes=own_notes))
     # The ledger cuts a long note, so what concerns earlier results comes first.
     notes = (replaced, _pulled_in_note(plan.manifest), unchecked, inputs.note, grown, untouched, draft.note)
@@ -84,8 +85,7 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
         plan = plan._replace(manifest=await offload(lambda: manifests.none_recent(plan.manifest, last)))
     await check_gone(run, plan.manifest, planner.dropped)
     await run.output.delete([*staged, *filter(None, [output.get(SUCCESS)])])
-    checked_part = "" if draft.manifest.is_fixed and found.has_succeeded else plan.part_to_check()
-    await _store(run, inputs, plan, output.get(MANIFEST), checked_part)
+    await _store(run, inputs, plan, output.get(MANIFEST))
     rows = sum(split.rows for split in plan.splits)
     return replace(done, plan=plan.manifest.plan, splits=len(plan.splits), files=plan.report.scored, rows=rows)
 
@@ -139,22 +139,12 @@ async def _plan(
     return plan, planner, note
 
 
-async def _warnings(run: Run, inputs: Inputs) -> list[DatasetNote]:
-    """Those that no split reports, each with the folder that it is about."""
-    is_committing = run.spec.format == "delta" and not run.spec.dry_run
-    found = {inputs.folder: inputs.warning, run.spec.output: await overwrite_warning(run) if is_committing else ""}
-    texts = {folder: one_line(text, characters_max=NOTE_CHARACTERS_MAX) for folder, text in found.items() if text}
-    return [
-        DatasetNote(cause=cause_of(text), text=text, is_warning=True, files=1, examples=[folder])
-        for folder, text in texts.items()
-    ]
-
-
-def _withheld_notes(run: Run, inputs: Inputs) -> list[DatasetNote]:
-    """Every run has them, since only the first takes a sample."""
-    readers = filter(None, run.readers) if inputs.kind in TABLE_KINDS else ()
-    texts = dict.fromkeys(withheld_note(signature, options_of(run.spec)) for signature in readers)
-    return [DatasetNote(cause=cause_of(text), text=text, files=1, examples=[inputs.folder]) for text in texts if text]
+async def _warnings(run: Run) -> list[DatasetNote]:
+    """Those that no split reports."""
+    if run.spec.format != "delta" or run.spec.dry_run or not (text := await overwrite_warning(run)):
+        return []
+    text = one_line(text, characters_max=NOTE_CHARACTERS_MAX)
+    return [DatasetNote(cause=cause_of(text), text=text, is_warning=True, files=1, examples=[run.spec.output])]
 
 
 def _pulled_in_note(manifest: Manifest) -> str:
@@ -190,7 +180,7 @@ async def _layouts(run: Run, source: Source, inputs: Inputs, files: Sequence[Ent
     return layouts
 
 
-async def _store(run: Run, inputs: Inputs, plan: RunPlan, replaces: Entry | None, checked_part: str) -> None:
+async def _store(run: Run, inputs: Inputs, plan: RunPlan, replaces: Entry | None) -> None:
     """Write the manifest into the output, and the plan into SDFS."""
     manifest, offload, files = plan.manifest, run.runs.offload, run.runs.files
     content = await offload(lambda: manifests.encode(manifest))
@@ -201,7 +191,7 @@ async def _store(run: Run, inputs: Inputs, plan: RunPlan, replaces: Entry | None
         )
     await run.output.write(MANIFEST, content, replaces)
     pages = await offload(lambda: pages_of(plan.splits))
-    stored = StoredPlan(inputs.folder, inputs.kind, manifest.types, manifest.cost.seconds, pages, checked_part)
+    stored = StoredPlan(inputs.folder, inputs.kind, manifest.types, manifest.cost.seconds, pages)
     if inputs.delta is not None:
         stored = replace(stored, delta_schema=inputs.delta.schema)
     await stored_files.write(files, splits_file(manifest.job, manifest.plan), msgspec.msgpack.encode(stored))

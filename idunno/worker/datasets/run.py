@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import msgspec
@@ -15,10 +15,8 @@ from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.names import splits_file
 from idunno.coordinator.state_machine.schema.records import JobRecord
-from idunno.ipc.control import Sample, Sampled
 from idunno.jobs import urls
 from idunno.jobs.datasets.delta import DeltaInput
-from idunno.jobs.datasets.inputs import Inputs
 from idunno.jobs.datasets.manifest import Outcomes
 from idunno.jobs.datasets.pieces import Kind, options_of
 from idunno.jobs.datasets.selection import Selection
@@ -32,7 +30,6 @@ from idunno.scheduler.core.dispatch.queues import PLAN
 from idunno.sdfs.client.file_client import FileClient
 from idunno.sdfs.core.block_id import Offload
 from idunno.worker.datasets.output import Output
-from idunno.worker.datasets.sample import RunSample
 from idunno.worker.datasets.source import Inspectors, Source
 from idunno.worker.storage import stored_files
 from idunno.worker.storage.scratch import Scratch
@@ -65,7 +62,6 @@ class Runs(msgspec.Struct, kw_only=True):
     offload: Offload
     rng: random.Random
     warm_up: Callable[[Sequence[NodeId], WarmUp], None]  # WarmUps.send
-    sample: Callable[[Run, Inputs, Sample, RunSample], Awaitable[Sampled]]  # SecondSampler.sample
     _plans: dict[str, StoredPlan] = {}  # least recently used first
     _fetching: asyncio.Lock = msgspec.field(default_factory=asyncio.Lock)
 
@@ -140,6 +136,10 @@ class Run:
         self.lease = lease
         self.node = node
         self.spec = msgspec.json.decode(record.dataset.spec, type=DatasetSpec)
+        # No call can have the rows of several files, and only the user knows whether they must.
+        self.needs_one_file = not self.spec.per_file and any(one and one.batching.whole for one in readers)
+        if self.needs_one_file:
+            self.spec = msgspec.structs.replace(self.spec, per_file=True)
         self.is_upgraded = runs.coordinator.machine.roster.machine_version >= 8  # no node of 0.4.0 takes part
         self.can_copy = runs.coordinator.machine.roster.machine_version >= COPIES_SINCE  # nor of 0.5.0
         self.selection = Selection(self.spec)

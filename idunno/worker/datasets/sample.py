@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import math
 from collections.abc import Awaitable, Callable, Container, Iterator, Sequence
 from contextlib import AsyncExitStack
 from itertools import islice
@@ -43,22 +42,13 @@ def spread(files: Sequence[Entry], failed: Container[str]) -> Iterator[Entry]:
 
 
 async def sample(
-    source: Source,
-    inputs: Inputs,
-    spec: DatasetSpec,
-    failed: Container[str],
-    run: RunSample,
-    hurried_rows: float = math.inf,
+    source: Source, inputs: Inputs, spec: DatasetSpec, failed: Container[str], run: RunSample
 ) -> tuple[Sampled, RowCost]:
-    """The input's types and a row's cost. Raises the first file's error if none is of use.
-
-    The sample is hurried (see Sample) if the input seems to have `hurried_rows`.
-    """
-    hurried_per_byte = hurried_rows / max(1, sum(file.size for file in inputs.files))
+    """The input's types and a row's cost. Raises the first file's error if none is of use."""
     first = list(islice(spread(inputs.files, failed), TABLES))
     is_plain = inputs.kind not in GROUPED and source.check_reference is None
     is_small = is_plain and all(0 < file.size <= SMALL_BYTES for file in first)
-    if is_small and (result := await _sample_small(source, inputs, spec, first, run, hurried_per_byte)):
+    if is_small and (result := await _sample_small(source, inputs, spec, first, run)):
         return result
     outages_max = OUTAGES_MAX - 1 if is_small else OUTAGES_MAX  # that attempt may have met one
     files, errors = spread(inputs.files, failed), list[IdunnoError]()
@@ -70,9 +60,8 @@ async def sample(
             )
             if not copies.rows:
                 raise errors[0] if errors else InvalidArgument(f"{spec.input} has no rows: check the URL")
-            is_hurried = copies.rows >= hurried_per_byte * copies.file_bytes
             try:
-                sampled = await run(Sample(copies.pieces, spec, hurried_rows=0 if is_hurried else math.inf))
+                sampled = await run(Sample(copies.pieces, spec))
             except InvalidArgument as error:
                 if len(errors) > 1:  # three samples are enough
                     raise
@@ -86,7 +75,7 @@ async def sample(
 
 
 async def _sample_small(
-    source: Source, inputs: Inputs, spec: DatasetSpec, files: Sequence[Entry], run: RunSample, hurried_per_byte: float
+    source: Source, inputs: Inputs, spec: DatasetSpec, files: Sequence[Entry], run: RunSample
 ) -> tuple[Sampled, RowCost] | None:
     """Sample whole tables while their rows are counted, which may first have to start a process.
 
@@ -101,7 +90,7 @@ async def _sample_small(
                 await copies.add([file], piece)
         except IdunnoError:
             return None
-        request = Sample(copies.pieces, spec, hurried_rows=hurried_per_byte * size)
+        request = Sample(copies.pieces, spec)
         counts = (source.layout(file, piece, is_sample=True) for file, piece in pieces.items())
         sampled, *layouts = await asyncio.gather(run(request), *counts, return_exceptions=True)
     rows = [sum(layout.rows) if isinstance(layout, Layout) else 0 for layout in layouts]

@@ -99,7 +99,7 @@ class DatasetInput:
         piece = source.piece(split.inputs, split.partition, split.span)
         async with source.local_copy(split.inputs, piece) as (path, piece):
             _check_referenced(piece, split.unread_max)
-            scoring = Scoring(piece, run.spec, plan.types, run.lease.model_version, split.part == plan.checked_part)
+            scoring = Scoring(piece, run.spec, plan.types, run.lease.model_version)
             try:
                 yield InputFile(path, piece.kind, run.options, scoring, plan.row_s)
             except RowsInteract as error:

@@ -120,6 +120,8 @@ class Stages:
                 for rows in () if self._has_volume else probe.sizes(min(total, CALL_QUERIES)):
                     result, _, largest_bytes = await self._pass(file, inputs, range(rows))
                     probe.record(rows, result.timing.sum_us, max(result.size, largest_bytes))
+        if any(signature.batching.whole for signature in self._signatures):  # the first rows may not reach it
+            self._whole_rows = self._whole_rows or total
         plan = encode_plan(counts, bool(self._whole_rows), task_rows)
         count = RowCount(total, RULES, self._note(counts), plan, self._whole_rows)
         return plan_report(self._state, count, probe.cost, probe.row_bytes)
@@ -318,6 +320,7 @@ class Stages:
                 raise InvalidArgument(f"it read {source.rows} rows as {count.queries}")
             if count.whole_rows and not self._is_whole:
                 raise RowsInteract
+            plans.check_one_call(len(rows), count.whole_rows or len(rows))
             request = replace(file.request(count, rows, out), only_timed=self._state.is_plan, skipped=call.skipped)
             result = await session.run(replace(request, inline=STAGE_INLINE_BYTES), file.row_s, offset)
             return result, self._state.unpaused_s() - began_s

@@ -15,10 +15,7 @@ from tests.cluster.harness import Cluster
 MODELS = {
     "double": "def predict(batch: pd.DataFrame):\n    return pd.DataFrame({'y': batch['x'] * 2 + batch.get('z', 0)})",
     "centre": "def predict(batch: pd.DataFrame):\n    return batch['x'] - batch['x'].mean()",
-    "late": "def predict(batch: pd.DataFrame):\n    return batch['x'] + (batch['x'] < 0) * len(batch)",
-    "sums": "def predict(batch: pd.DataFrame):\n    return batch.groupby('z')['x'].transform('sum')",
-    "slow-sums": "import time\ndef predict(batch: pd.DataFrame):\n    time.sleep(0.005 * len(batch))\n"
-    "    return batch.groupby('z')['x'].transform('sum')",
+    "repeats": "def predict(batch: pd.DataFrame):\n    return batch.duplicated('x')",
     "codes": "def predict(batch: pd.DataFrame):\n    return batch['x'].cat.codes",
     "inverse": "import os\ndef predict(batch: list[dict]):\n"
     "    return [1 / r['x'] if r['x'] != 13 else os._exit(9) for r in batch]",
@@ -32,8 +29,9 @@ MODELS = {
 
 
 class Lake:
-    def __init__(self, client, folder):
-        self.client, self.folder = client, folder
+    def __init__(self, client, folder, **options):
+        """`options`: of each run that gives no others."""
+        self.client, self.folder, self.options = client, folder, options
         self.input, self.output = folder / "in", folder / "out"
 
     def put(self, name, content, **options):
@@ -52,6 +50,8 @@ class Lake:
         (self.folder / f"{name}.py").write_text(f"import pandas as pd\n{MODELS[name]}\n")
         if name == "named":
             (self.folder / "named.toml").write_text('columns = ["x", "z"]\n')
+        elif name not in ("centre", "repeats") and "pd.DataFrame" in MODELS[name]:
+            (self.folder / f"{name}.toml").write_text("batch = true\n")
         self.client.deploy(name, self.folder / f"{name}.py")
 
     def run(self, model="double", *, state="success", source="in/", output="out/", **options):
@@ -59,9 +59,9 @@ class Lake:
         if model in MODELS and model not in [one.model for one in self.client.models()]:
             self.deploy(model)
         job = self.client.infer(
-            model, f"file://{self.folder}/{source}", output=f"file://{self.folder}/{output}", **options
+            model, f"file://{self.folder}/{source}", output=f"file://{self.folder}/{output}", **self.options | options
         )
-        self.info, report = job.wait(), job.report()
+        self.info, report = job.wait(check=False), job.report()
         assert self.info.state == state, (self.info.reason, report)
         return report
 
@@ -91,4 +91,4 @@ def located(tmp_path_factory):
 @pytest.fixture
 def lake(located):
     client, root = located
-    return Lake(client, Path(tempfile.mkdtemp(dir=root)))
+    return Lake(client, Path(tempfile.mkdtemp(dir=root)), delete=True, max_errors="100%")

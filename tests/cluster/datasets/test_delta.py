@@ -139,7 +139,7 @@ def test_added_column_is_null_in_old_files_which_are_not_scored_again(lake):
         (model / "model.py").write_text(
             "import pandas as pd\ndef predict(batch: pd.DataFrame):\n    return {'y': batch.sum(axis=1) * 1.0}"
         )
-        (model / "model.toml").write_text(f'columns = ["{name}"]')
+        (model / "model.toml").write_text(f'batch = true\ncolumns = ["{name}"]')
         lake.client.deploy(f"only-{name}", model)
     append(lake, {"x": [1, 2]})
     lake.run("only-x", format="delta", keep_all=True)
@@ -174,8 +174,9 @@ def test_what_could_be_misread_is_refused(lake):
     assert "--where" in refusal(lake, source="in/k=a/")
     assert "--no-delete" in refusal(lake, delete=False)
     (file,) = lake.input.glob("k=a/*")
-    lake.run(source=f"in/k=a/{file.name}", output="one/")
-    assert "deleted rows" in lake.info.note
+    assert "deleted rows" in refusal(lake, source=f"in/k=a/{file.name}")
+    (lake.folder / "copy.parquet").write_bytes(file.read_bytes())
+    lake.run(source="copy.parquet", output="one/")
     assert "inside the Delta table" in refusal(lake, source="one/", output="in/scores/")
     assert "no dataset job has made" in refusal(lake, source="one/", output="in/", format="delta")
     lake.run()

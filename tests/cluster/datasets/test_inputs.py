@@ -116,14 +116,16 @@ def test_interacting_rows_need_per_file(lake):
     assert list(lake.table().iloc[:, 2]) == [-2, -1, 3, -5, 5]
 
 
-def test_interaction_that_shows_later_makes_all_parts_pending(lake):
-    lake.put("a.parquet", {"x": range(100)})
-    lake.run("late")
-    lake.put("b.parquet", {"x": range(-100, 0)})
-    lake.run("late", state="failed")
-    assert "--per-file" in lake.info.reason
-    assert "_SUCCESS" not in lake.files()
-    assert lake.run("late", dry_run=True).scored_files == ["a.parquet", "b.parquet"]
+def test_dataframe_code_gets_a_single_file_in_one_call_and_no_second_file(lake):
+    lake.put("a.parquet", {"x": [*range(2_999), 7]}, row_group_size=100)
+    lake.run("repeats", batch_size=100)
+    assert list(np.flatnonzero(lake.table().output)) == [2_999]
+    results = lake.files()
+    lake.put("b.parquet", {"x": [-1]})
+    lake.run("repeats", state="failed")
+    assert "batch = true" in lake.info.reason
+    assert lake.files() == results
+    assert lake.run("repeats", per_file=True).scored == 1
 
 
 def test_images_equal_an_ordinary_job(lake):
@@ -156,26 +158,6 @@ def test_one_file_in_other_formats_keeps_text_as_text(lake):
     lake.run(source="in/a.csv", keep="id", format="jsonl")
     assert lake.parts() == ["a.csv.00000.jsonl"]
     assert list(pd.read_json(lake.output / lake.parts()[0], lines=True).id) == ["007", "=A1"]
-
-
-@pytest.mark.parametrize("rows", [64, 3_000])
-def test_rare_interaction_of_a_slow_model_fails_each_run_and_replaces_no_results(lake, rows):
-    lake.put("a.parquet", {"x": range(rows), "z": [*range(62), 1, *range(63, rows)]})
-    for _ in range(2):
-        lake.run("slow-sums", state="failed")
-        assert "--per-file" in lake.info.reason
-    lake.run()
-    results = lake.files()
-    lake.run("slow-sums", state="failed")
-    assert lake.files() == results
-
-
-@pytest.mark.parametrize(("model", "rows"), [("sums", 4), ("slow-sums", 2_000)])
-def test_rows_that_interact_only_across_files_are_refused(lake, model, rows):
-    for day in (1, 2):
-        lake.put(f"{day}.parquet", {"x": range(day, day + rows), "z": range(rows)})
-    lake.run(model, state="failed")
-    assert "--per-file" in lake.info.reason
 
 
 @pytest.mark.parametrize(

@@ -139,13 +139,6 @@ def test_rejected_rows_and_a_row_that_kills_the_process(lake):
     assert len(table) == 3 * (FILES - 1)
 
 
-def test_rows_that_interact_in_one_file_fail_the_run(lake):
-    put_many(lake, "parquet")
-    lake.put("020.parquet", columns(20, 8) | {"x": [-1.0] * 8})
-    lake.run("late", state="failed")
-    assert "affect each other" in lake.info.reason
-
-
 @pytest.mark.parametrize("stages", ["of-x+of-z", "of-x=1,of-z=1 negated"])
 def test_application(lake, stages):
     models = {

@@ -59,6 +59,7 @@ def of_code(folder, name, outputs, rows, bad_rows=()):
     """The case of a Python model whose output columns are the expression `outputs`."""
     path = folder / f"{name}.py"
     path.write_text(f"import pandas as pd\ndef predict(batch: pd.DataFrame):\n    return pd.DataFrame({outputs})\n")
+    path.with_suffix(".toml").write_text("batch = true\n")
     rows = pd.DataFrame(rows)
     expected = runpy.run_path(str(path))["predict"](rows.drop(index=list(bad_rows)))
     return Case(name, path, rows, pa.Table.from_pandas(expected, preserve_index=False), bad_rows)

@@ -44,6 +44,7 @@ def paths(tmp_path_factory):
         client.add_location(f"file://{folder}/", write=f"file://{folder}/")
         paths = Paths(client, kafka, folder)
         (folder / "identity.py").write_text(IDENTITY)
+        (folder / "identity.toml").write_text("batch = true\n")
         paths.deploy("identity", folder / "identity.py")
         yield paths
 

@@ -36,7 +36,7 @@ MIXING = """
 import pandas as pd
 
 def predict(frame: pd.DataFrame, *, how="not"):
-    return {"not": frame.a, "rolling": frame.a.cumsum(), "filling": frame.a.fillna(frame.a.mean())}[how]
+    return {"not": frame.a, "rolling": frame.a.cumsum()}[how]
 """
 FRAME = pd.DataFrame(np.random.default_rng(0).random((5_000, 2)), columns=["a", "b"], index=np.arange(5_000) // 2)
 FRAME.insert(0, "id", [f"{row:05}" for row in range(len(FRAME))])
@@ -193,13 +193,12 @@ def test_open_files_and_arrow_streams_are_inputs(client, tmp_path):
 def test_rows_that_interact_are_not_cut_and_versions_are_not_mixed(client, tmp_path):
     (code := tmp_path / "mixing.py").write_text(MIXING)
     client.deploy("mixing", code)
-    frame = FRAME[:100].assign(a=FRAME.a[:100].mask(FRAME.id[:100] == "00090"))
-    for how in ("rolling", "filling"):
-        with pytest.raises(idunno.InvalidArgument, match="change each other's outputs"):
-            client.predictor("mixing", schema=float, params={"how": how})(frame)
+    frame = FRAME[:100]
+    with pytest.raises(idunno.InvalidArgument, match="batch = true"):
+        client.predictor("mixing", schema=float)
     whole = client.predictor("mixing", schema=float, params={"how": "rolling"}, per_partition=True)
     assert np.allclose(whole(frame).output, frame.a.cumsum(), equal_nan=True)
-    predict = client.predictor("mixing", sample=frame[:3])
+    predict = client.predictor("mixing", sample=frame[:3], per_partition=True)
     assert np.allclose(predict(frame).output, frame.a, equal_nan=True)
 
     code.write_text(f"{MIXING}\n# another version\n")

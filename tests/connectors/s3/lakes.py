@@ -78,6 +78,7 @@ def running(nodes, server, folder):
     del variables["AWS_ACCESS_KEY_ID"], variables["AWS_SECRET_ACCESS_KEY"]
     with closing(cluster.proxy), patch.dict(os.environ, variables, clear=True), cluster:
         (folder / "double.py").write_text(DOUBLE)
+        (folder / "double.toml").write_text("batch = true\n")
         with cluster.connect() as client:
             client.deploy("double", folder / "double.py")
         yield cluster

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import nullcontext
 
 import numpy as np
 import pandas
@@ -11,7 +12,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from idunno.ipc.control import Count, Settle
+from idunno.ipc.control import Count, Run, Settle
 from idunno.ipc.inference import RowsRequest
 from idunno.models import plans
 from idunno.models.signature import rules_of
@@ -107,7 +108,6 @@ def test_one_callers_rows_that_pass_by_chance_decide_nothing_for_the_next(serve)
         ("x - x.mean()", [2, -2, 0]),
         ("x.sort_values()", [6, 2, 4]),
         ("x.mean() + np.arange(len(x))", [4, 5, 6]),
-        ("x[(x > 3).sort_values(kind='stable').index].to_numpy()", [6, 2, 4]),
         ("x.sort_values().cumsum()", [12, 2, 6]),
         ("x.set_axis(x // 2 - 1)", [6, 2, 4]),  # as a lookup, whose index has the keys
     ],
@@ -121,6 +121,22 @@ def test_table_code_gets_its_rows_whole_and_each_output_belongs_to_its_row(serve
     assert process(rows) == [response]
     (tensor,) = process.outputs(rows, tensors=True)[0].tensors
     assert np.frombuffer(tensor.data, tensor.type).tolist() == response
+
+
+@pytest.mark.parametrize(
+    ("toml", "outputs"), [("", None), ("batch = false", [6, 2, 4]), ('batch = "request"', [2, 4, 6])]
+)
+def test_outputs_in_another_order_are_refused_until_the_owner_has_decided(serve, toml, outputs):
+    served, rows = (
+        serve("def predict(batch: pd.DataFrame): return np.sort(batch.x)", toml),
+        [{"x": x} for x in (6, 2, 4)],
+    )
+    process = Process(served.child.model())
+    for _ in range(PASSES_NEEDED + 1):  # rows in the model's order are answered, and prove nothing
+        assert process([{"x": 1}, {"x": 2}]) == [[1, 2]]
+    assert process(rows) == [outputs or "model-failed"]
+    with nullcontext() if outputs else pytest.raises(ValueError, match="batch = false"):
+        assert served(rows) == outputs
 
 
 def test_rows_that_fail_together_change_nothing_for_the_next_caller(serve):
@@ -174,7 +190,6 @@ def test_requests_are_not_checked_for_ever_and_table_code_gets_each_whole(serve)
     calls = calls_of(served)
     assert process([{"x": x} for x in range(4000)]) == [list(range(0, 8000, 2))]
     assert calls == [4000]
-    assert served.signature.batched is None  # only jobs settle that
 
 
 # -- jobs ------------------------------------------------------------------------------------------
@@ -193,9 +208,62 @@ def test_requests_are_not_checked_for_ever_and_table_code_gets_each_whole(serve)
     ],
 )
 def test_the_check_reverses_rows_and_sees_past_random_fields(serve, returned, batched):
-    served = serve(f"def predict(batch: pd.DataFrame):\n    x = batch['x'].to_numpy(float)\n    return {returned}")
-    assert planned(served, [{"x": x} for x in (10, 20, 30)]).batched is batched
+    served = serve(f"def predict(batch: list[float]):\n    x = np.array(batch, float)\n    return {returned}")
+    assert planned(served, [10, 20, 30]).batched is batched
     assert (served.signature.batched, served.signature.merged) == (batched or None, False)
+
+
+NETWORK = "np.tanh(np.outer(x, W[0]).astype('f4') @ W) @ W[:, :2]"
+
+
+@pytest.mark.parametrize(
+    ("returned", "batched"),
+    [
+        ("x + 1e-8 * x.mean()", False),
+        ("x + 1e-7 * x.cumsum()", False),
+        ("(x + 5e-4 * x.mean()).astype('f4')", False),
+        ("x + 5e-4 * len(x)", False),
+        ("x * (1 + 1e-15 * len(x))", True),
+        ("x * (1 + 1e-7 * len(x))", True),  # as float32 rounds inside a model
+        (NETWORK, True),
+        (f"({NETWORK}).tolist()", True),
+        (f"({NETWORK}).astype(float) * 100.1", True),
+    ],
+)
+def test_the_check_allows_only_rounding(serve, returned, batched):
+    weights = "W = np.random.default_rng(0).normal(size=(256, 256)).astype('f4') / 16"
+    served = serve(f"{weights}\ndef predict(batch: list[float]):\n    x = np.array(batch)\n    return {returned}")
+    verdict = planned(served, np.random.default_rng(0).normal(size=40).tolist())
+    assert (verdict.batched, verdict.whole) == (batched, not batched)
+
+
+def test_a_request_that_shows_interaction_in_other_table_code_is_refused(serve):
+    process = Process(serve("def predict(batch: list[float]): return np.cumsum(batch)").child.model())
+    assert process([1, 2, 3], [4]) == ["model-failed", [4]]
+
+
+def test_texts_that_affect_each_other_as_by_padding_run_one_by_one(serve):
+    served = serve(
+        "def predict(batch: list[str]): return [len(one) / max(map(len, batch)) + ord(one[0]) for one in batch]"
+    )
+    assert served(["a", "bb", "ccc"]) == [98, 99, 100]
+
+
+@pytest.mark.parametrize(("toml", "calls"), [("", 3000), ("batch = true", 100)])
+def test_only_its_owners_word_splits_a_job_of_dataframe_code(serve, toml, calls):
+    served = serve(CALLS.format("pd.DataFrame", "batch.x + 9 * batch.duplicated('x')"), toml)
+    sizes, xs = calls_of(served), [*range(2999), 1500]
+    assert served([{"x": x} for x in xs], task_rows=100)[-1] == (1500 if toml else 1509)
+    assert max(sizes) <= calls
+
+
+def test_a_task_of_dataframe_code_that_an_earlier_release_has_split_is_refused(serve):
+    served = serve("def predict(batch: pd.DataFrame): return batch.x")
+    (path := served.work / "rows.csv").write_text("x\n1\n2\n")
+    plan = plans.encode(plans.Plan(plans.Verdict(True, whole=True)))
+    assert served.child.handle(
+        Run(str(path), "csv", 0, 1, f"{path}.out", rules_of(served.signature), plan=plan)
+    ).rows_interact
 
 
 def planned(served, rows):
@@ -256,17 +324,16 @@ def test_outputs_of_groupby_rolling_belong_to_their_rows(serve, returned):
 def test_no_column_is_kept_beside_outputs_that_are_sorted_without_their_index(serve):
     served = serve("def predict(batch: pd.DataFrame): return batch.x.sort_values().cumsum().to_numpy()")
     assert served("id,x\na,4\nb,1\nc,2\n", "csv") == [1, 3, 7]
-    assert "order" in served.note
     with pytest.raises(ValueError, match="order"):
         served("id,x\na,4\nb,1\nc,2\n", "csv", keep=("id",))
 
 
 @pytest.mark.slow
-def test_a_task_whose_rows_all_fail_ends_early_and_names_a_withheld_column(serve):
-    served = serve(CALLS.format("pd.DataFrame", "batch['id']"))
+def test_a_task_whose_rows_all_fail_ends_early(serve):
+    served = serve(CALLS.format("pd.DataFrame", "batch['y']"), "batch = true")
     calls = calls_of(served)
-    with pytest.raises(ValueError, match="kept column id"):
-        served("id,x\n" + "a,1\n" * 3000, "csv", keep=("id",))
+    with pytest.raises(ValueError, match="KeyError"):
+        served("id,x\n" + "a,1\n" * 3000, "csv")
     assert len(calls) < 400
 
 
@@ -280,16 +347,7 @@ def test_a_job_of_one_call_fails_as_a_whole(serve):
     served = serve("def predict(batch: pd.DataFrame): return batch.x.cumsum()", 'batch = "request"')
     assert served("x,y\n1,1\n2,2\n", "csv") == [1, 3]
     with pytest.raises(ValueError, match="row 1"):
-        served("x,y\n1,1\n2\n3,3\n", "csv")
-
-
-@pytest.mark.slow
-def test_interaction_that_shows_only_in_a_later_task_fails_the_job(serve):
-    code = "def predict(batch: pd.DataFrame):\n    assert not {'ft', 'm'} <= set(batch.unit)\n    return batch.x"
-    served = serve(code)
-    rows = [{"unit": {4500: "ft", 4501: "m"}.get(n, "yd"), "x": n} for n in range(5000)]
-    with pytest.raises(ValueError, match='batch = "request"'):
-        served(rows)
+        served("x,y\n1,1\n2,2,2\n3,3\n", "csv")
 
 
 def test_a_forecast_may_have_more_outputs_than_rows(serve):
@@ -300,25 +358,30 @@ def test_a_forecast_may_have_more_outputs_than_rows(serve):
     assert served([{"start": 5, "end": 8}]) == [5, 6, 7]
 
 
-def test_a_model_that_drops_rows_gets_row_errors_and_shifts_no_output(serve):
-    served, rows = serve("def predict(batch: pd.DataFrame): return batch.dropna().x"), [{"x": 1}, {"x": None}, {"x": 3}]
+def test_a_model_that_drops_rows_shifts_no_output(serve):
+    code, rows = "def predict(batch: pd.DataFrame): return batch.dropna().x", [{"x": 1}, {"x": None}, {"x": 3}]
+    served = serve(code)
     assert Process(served.child.model())(rows) == ["model-failed"]
-    first, error, last = served(rows)
+    with pytest.raises(ValueError, match="batch = true"):
+        served(rows)
+    first, error, last = serve(code, "batch = true")(rows)
     assert (first, error[:5], last) == (1, "error", 3)
 
 
-def test_code_that_takes_only_one_row_is_run_row_by_row_with_a_note(serve):
-    served = serve("def predict(batch: pd.DataFrame): return [batch.x.item() * 2]")
-    (response,) = Process(served.child.model()).outputs([{"x": 1}, {"x": 2}])
-    assert (response.values, bool(response.note)) == ((b"2", b"4"), True)
-    assert served([{"x": 1}, {"x": 2}]) == [2, 4]
+@pytest.mark.parametrize("returned", ["[batch.x.item() * 2]", "[batch.x.sum() * 2]"])
+def test_dataframe_code_runs_row_by_row_only_on_its_owners_word(serve, returned):
+    code, rows = f"def predict(batch: pd.DataFrame): return {returned}", [{"x": 1}, {"x": 2}]
+    served = serve(code)
+    assert "batch = false" in str(Process(served.child.model()).outputs(rows)[0])
+    with pytest.raises(ValueError, match="batch = false"):
+        served(rows)
+    assert serve(code, "batch = false")(rows) == [2, 4]
 
 
-def test_an_array_model_that_imputes_is_found_at_deploy_and_its_callers_are_told(serve):
+def test_an_array_model_that_imputes_is_found_at_deploy_and_gets_one_call(serve):
     code = "def predict(batch): return np.where(np.isnan(batch), np.nan_to_num(batch).max(), batch)[:, 0]"
-    process = Process(serve(code, "shape = [1]").child.model())
-    complete, lacking = process.outputs([[1], [2]], [[1], [None]])
-    assert (complete.note, lacking.values, bool(lacking.note)) == ("", (b"1.0", b"0.0"), True)
+    served, rows = serve(code, "shape = [1]"), [[1], [None]]
+    assert Process(served.child.model())(rows)[0] == served(rows, task_rows=1) == [1, 1]
 
 
 def test_rows_with_equal_outputs_cost_one_call_each_until_one_differs(serve):

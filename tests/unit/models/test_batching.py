@@ -39,10 +39,30 @@ def test_any_stored_sentence_is_kept(why):
 
 @pytest.mark.parametrize("mode", Mode)
 def test_a_policy_survives_a_signature_and_a_plan(mode):
-    policy = BatchPolicy(mode, Reason.INTERACT, "y", merged=False, whole=True, size=4, axes=(1,))
+    policy = BatchPolicy(mode, Reason.INTERACT, "y", merged=False, whole=mode is Mode.ALONE, size=4, axes=(1,))
     assert BARE.with_batching(policy).batching == policy
     other = BatchPolicy(merged=False, size=4, axes=(1,))
     assert Verdict.of(policy).applied_to(other) == (policy if policy.is_decided else other)
+
+
+@pytest.mark.parametrize(
+    "stored",
+    [
+        {"whole": True},
+        {"whole": True, "batched": True, "why": Reason.PASSED.value},
+        {"whole": True, "batched": True, "missing_apart": True},
+        {"nulls": True, "batched": False, "why": Reason.INTERACT.value.format("output")},
+    ],
+)
+def test_no_verdict_of_an_earlier_release_splits_dataframe_code(stored):
+    policy = Signature("python", (), (), merged=False, **stored).batching
+    assert (policy.whole, policy.mode) == (True, Mode.ALONE)
+    assert Verdict(True, whole=False).applied_to(policy) == policy
+
+
+@pytest.mark.parametrize("reason", [Reason.UNDECLARED, Reason.UNCHECKED])
+def test_earlier_releases_read_code_that_gets_one_call_as_interacting(reason):
+    assert reason.value.endswith(Reason.INTERACT.value.format(""))
 
 
 def test_rewording_a_reason_changes_only_what_users_read(monkeypatch):

@@ -94,7 +94,7 @@ def test_an_error_that_quotes_a_value_names_its_column(serve, annotation, toml):
     if annotation == "DataFrame":
         pytest.importorskip("pandas")
     cells = "batch['income']" if annotation == "DataFrame" else "[row['income'] for row in batch]"
-    model = serve(f"def predict(batch: {annotation}): return [float(one) for one in {cells}]", toml)
+    model = serve(f"def predict(batch: {annotation}): return [float(one) for one in {cells}]", f"batch = true\n{toml}")
     rows = [("Oslo", "1"), ("Oslo", "about 608.12"), ("?", "?")]
     good, named, ambiguous = model([{"city": city, "income": income} for city, income in rows])
     assert good == 1

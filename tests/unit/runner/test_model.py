@@ -180,22 +180,22 @@ def test_a_model_loads_in_a_plain_process_and_leaves_it_as_it_was(tmp_path):
 def test_a_resized_request_may_share_a_message_with_one_that_seems_sorted(serve):  # noqa: F811
     served = serve("import pandas\ndef predict(batch: pandas.DataFrame): return batch.groupby('c').a.sum().to_numpy()")
     tables = [[{"a": a, "c": c} for a, c in enumerate(colours, 1)] for colours in ("rrrbb", "rb")]
-    assert Process(served.child.model())(*tables) == [[9, 6], [1, 2]]
+    assert Process(served.child.model())(*tables) == [[9, 6], [2, 1]]
 
 
 def test_a_verdict_outlasts_the_timeout_of_its_request(tmp_path, monkeypatch):
     clock, sizes = SimpleNamespace(monotonic=lambda: 0.0), []
     monkeypatch.setattr("idunno.runner.interface.model.time", clock)
 
-    def running_sum(x):
+    def backwards(x):
         if (x != x.round()).any():
             raise ValueError("no synthetic rows")
         sizes.append(len(x))
         if list(x) == [42]:  # the check does not sample this row
             clock.monotonic = lambda: math.inf
-        return Results({"": x.cumsum()})
+        return Results({"": x[::-1]})
 
-    process = Process(returning(running_sum, tmp_path))
+    process = Process(returning(backwards, tmp_path))
     assert (process([[n] for n in range(1, 50)])[0], max(sizes) > 1) == ("deadline-exceeded", True)
     clock.monotonic = lambda: 0.0
     sizes.clear()

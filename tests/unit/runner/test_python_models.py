@@ -78,7 +78,7 @@ def test_a_table_keeps_texts_numbers_and_missing_values_of_columns_that_nobody_n
 
 def test_columns_of_model_toml_are_found_by_name_and_may_have_types(serve):
     code = "def predict(batch: pd.DataFrame):\n    return [repr(list(row)) for row in batch.to_numpy(object)]"
-    model = serve(code, 'columns = ["age", "sex"]')
+    model = serve(code, 'columns = ["age", "sex"]\nbatch = true')
     assert model("id,Sex,age\n1,f,30\n", "csv") == model([30, "f"]) == ["[30, 'f']"]
     assert model([{"sex": "f", "age": 30}, {"sex": "m"}])[1].startswith("error: has no column age")
     typed = serve(code, '[[inputs]]\nname = "age"\n[[inputs]]\nname = "zip"\ntype = "text"')
@@ -97,7 +97,7 @@ def test_images_come_decoded_and_files_as_they_are(serve):
 
 def test_model_toml_says_shapes_images_and_labels_and_is_written_back(serve):
     code = "def predict(batch):\n    return batch.mean(axis=(2, 3)) * [1, 3, 2]"
-    model = serve(code, 'type = "float32"\nshape = [3, 8, 8]\nlabels = ["r", "g", "b"]\ntop_k = 1')
+    model = serve(code, 'type = "float32"\nshape = [3, 8, 8]\nlabels = ["r", "g", "b"]\ntop_k = 1\nimage = "0..1"')
     assert (str(model.signature.outputs[0]), model.signature.batched) == ("output float64[N, 3]", True)
     assert model(png(20, 20, 255), "image") == [[{"label": "g", "score": 3}]]
     again = serve(code, model_toml.write(model.signature)).signature
@@ -118,10 +118,9 @@ def test_arrays_by_name(serve):
 
 
 @pytest.mark.parametrize("annotation", ["np.ndarray", "list[Any]"])
-def test_a_model_whose_rows_change_each_other_gets_one_at_a_time(serve, annotation):
+def test_a_model_whose_rows_change_each_other_gets_them_in_one_call(serve, annotation):
     model = serve(f"def predict(batch: {annotation}):\n    return np.array(batch) - np.mean(batch, axis=0) + batch")
-    assert model([[1, 2], [3, 5]]) == [[1, 2], [3, 5]]
-    assert "by itself" in model.note
+    assert model([[1, 2], [3, 5]], task_rows=1) == [[0, 0.5], [4, 6.5]]
 
 
 def test_a_bad_row_costs_only_its_own_answer_though_the_model_changes_its_batch(serve):

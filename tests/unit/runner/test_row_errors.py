@@ -45,13 +45,16 @@ def bad_rows(outputs):
     return sorted(map(int, json.loads(outputs.row_errors)))
 
 
-@pytest.mark.parametrize("whole", [False, True])
 @pytest.mark.parametrize("rejected", [set(), {0}, {3, 4, 299}, set(range(300))])
-def test_unreadable_and_rejected_rows_keep_their_positions(rejected, whole):
+def test_unreadable_and_rejected_rows_keep_their_positions(rejected):
     rows = [[at, "broken" if at in (2, 50) else -(at in rejected)] for at in range(300)]
-    found, bad = respond(Picky(lambda _, second: second < 0), rows, whole=whole), rejected | {2, 50}
+    found, bad = respond(Picky(lambda _, second: second < 0), rows), rejected | {2, 50}
     assert bad_rows(found) == sorted(bad)
     assert list(map(float, found.values)) == [at for at in range(300) if at not in bad]
+
+
+def test_rows_of_one_call_get_no_outputs_without_their_bad_neighbour():
+    assert respond(Picky(lambda first, _: first == 1), [[0, 0], [1, 0], [2, 0]], whole=True).bad_row[0] == 1
 
 
 def test_other_requests_fail_for_their_first_bad_row():

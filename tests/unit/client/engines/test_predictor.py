@@ -98,6 +98,7 @@ def test_unknown_types_are_refused():
 def test_models_that_need_their_rows_together_are_told_from_those_run_row_by_row():
     assert requests._why_whole(signature(whole=True, batched=False, why=Reason.INTERACT.value))
     assert requests._why_whole(signature(whole=True, batched=True, missing_apart=True))
+    assert "batch = true" in requests._why_whole(signature(whole=True))
     assert not requests._why_whole(signature(batched=False, why=Reason.INTERACT.value))
 
 
@@ -168,13 +169,6 @@ def test_a_bad_row_of_a_later_block_is_named_by_its_place_in_the_partition(monke
     assert list(found) == [([0, 1, 2, 3], {}), ([4, 5, 6, 7], {}), ([8, 10], {1: "no"})]
     with pytest.raises(ModelFailed, match="rejects row 9 of a partition"):
         list(scoring.Scoring(plan(), backend(send)).blocks(list(range(11))))
-
-
-def test_a_random_output_is_not_taken_for_rows_that_interact_and_hides_none():
-    chance, code = itertools.count(), signature(whole=True)
-    scored(lambda rows: [{"n": row, "id": next(chance)} for row in rows], 50, of=code)
-    with pytest.raises(InvalidArgument, match="change each other's outputs"):
-        scored(lambda rows: [{"n": row - rows[0], "id": next(chance)} for row in rows], 50, of=code)
 
 
 @pytest.mark.parametrize("rows", [[0.5, 0.25], [float("nan"), float("-inf")]])

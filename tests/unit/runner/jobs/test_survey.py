@@ -12,7 +12,7 @@ import pytest
 from idunno.inputs.arrays import numpy_files
 from idunno.ipc.control import Count, Refused, Run, Survey
 from idunno.models import plans
-from idunno.runner.jobs import planning, verdicts
+from idunno.runner.jobs import planning
 from tests.support.python_models import serve  # noqa: F401
 from tests.support.worker import add_one, npy
 
@@ -27,7 +27,6 @@ TOML = '[[inputs]]\nname = "x"\ntype = "float32"\nshape = [2]\n'
 def small_parts(monkeypatch):
     monkeypatch.setattr(planning, "EDGE_BYTES", EDGE_BYTES)
     monkeypatch.setattr(numpy_files, "PART_BYTES", 10_000)
-    monkeypatch.setattr(verdicts, "SPLIT_ROWS", (64, 512))
 
 
 def parquet(sizes=(0, 1, 700, 0, 299, *[2_000] * 99, 1_000)):

@@ -9,6 +9,7 @@ import pytest
 from sklearn.base import clone
 from sklearn.calibration import CalibratedClassifierCV
 from sklearn.compose import TransformedTargetRegressor, make_column_transformer
+from sklearn.decomposition import KernelPCA
 from sklearn.ensemble import (
     GradientBoostingRegressor,
     HistGradientBoostingClassifier,
@@ -58,6 +59,22 @@ def models():
 @pytest.mark.sampled
 def test_only_listed_classes_are_merged(merged, model):
     assert bool(row_wise.why_independent(clone(model).fit(X, Y))) is merged
+
+
+@pytest.mark.parametrize(
+    ("step", "whole"),
+    [
+        (StandardScaler(), False),
+        (KernelPCA(2), False),
+        (Own(), True),
+        (FunctionTransformer(pandas.DataFrame.abs), True),
+    ],
+)
+def test_only_a_step_of_its_owner_gives_a_pipeline_one_call_for_a_job(tmp_path, serve, step, whole):
+    table = pandas.DataFrame(X, columns=list("abc"))
+    joblib.dump(make_pipeline(step, Ridge()).fit(table, Y), path := tmp_path / "m.joblib")
+    policy = serve(path).signature.batching
+    assert (policy.whole, policy.is_batched) == (whole, not whole)
 
 
 @pytest.mark.slow
