@@ -210,6 +210,7 @@ def _save_photos(folder: Path, seed: int) -> Path:
 def _beside_a_pool(port: int, save: Callable[[Path, int], Path]) -> None:
     with cluster_of(1, port) as (cluster, directory):
         model, rounds = save_net(directory.parent / "net.onnx"), []
+        model.with_suffix(".toml").write_text(f"[image]\nscale = {1 / 255}\n")
         cluster.deploy("net", model)
         with multiprocessing.get_context("spawn").Pool(2, _open_session, (model,)) as pool:
             for seed in range(ROUNDS):

@@ -40,6 +40,21 @@ class _Refused(Exception):
 
 
 _IMAGENET: Final[_Json] = {"image_mean": (0.485, 0.456, 0.406), "image_std": (0.229, 0.224, 0.225)}
+IMAGENET: Final = "imagenet"
+PRESETS: Final[Mapping[str, _Json]] = {
+    IMAGENET: {
+        "shortest_edge": 256,
+        "crop": (224, 224),
+        "scale": 1 / 255,
+        "mean": _IMAGENET["image_mean"],
+        STD: _IMAGENET["image_std"],
+        "like_pillow": True,
+    },
+    "0..1": {"scale": 1 / 255},
+    "-1..1": {"scale": 1 / 255, "mean": (0.5,), STD: (0.5,)},
+    "0..255": {"scale": 1.0},
+}
+"""The fields of ImagePreprocessing for each word that model.toml takes as `image`."""
 _HALF: Final[_Json] = {"image_mean": (0.5,) * 3, "image_std": (0.5,) * 3}
 _CLIP: Final[_Json] = {
     "image_mean": (0.48145466, 0.4578275, 0.40821073),
@@ -150,7 +165,8 @@ def read_configs(files: Mapping[str, bytes]) -> Configs:
     except (TypeError, ValueError, KeyError, IndexError, ZeroDivisionError, OverflowError) as error:
         refusal = f"{source or PREPROCESSOR} has an invalid value: {error!r}"
     if image:
-        sources[IMAGE] = source
+        # transformers (`load_image`) and timm open each file with Pillow's `convert("RGB")`.
+        image, sources[IMAGE] = image | {"like_pillow": True}, source
     return Configs(image, labels, sources, refusal)
 
 

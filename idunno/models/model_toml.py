@@ -19,6 +19,7 @@ import msgspec
 from idunno.base.errors import InvalidArgument
 from idunno.base.toml_writer import toml_value
 from idunno.models.batching import Mode
+from idunno.models.configs import PRESETS
 from idunno.models.hosted.needs import CPU, GPU, StatedNeeds
 from idunno.models.hosted.variables import checked_variables
 from idunno.models.hosted.web import THREADS_MAX
@@ -67,6 +68,7 @@ EXPECTED: Final = {
         'the date columns of a DataFrame: a list, as in dates = ["signup"], or each with its format, as in '
         'dates = { signup = "%d/%m/%Y" }'
     ),
+    "zones": 'the time zone into which a date column is converted, as in zones = { signup = "Europe/Berlin" }',
     "integers": 'the columns of a Spark ML pipeline that held integers in Spark: a list, as in integers = ["age"]',
     "categories": (
         'the columns of a LightGBM model that were pandas categoricals, ordered or not: a list, as in categories = ["size"]'
@@ -97,7 +99,10 @@ EXPECTED: Final = {
     "meaning": "what the input represents",
     "inputs": "a table for each input, each below a line [[inputs]]",
     "outputs": "a table for each output, each below a line [[outputs]]",
-    "image": "a table: a line [image], and its keys below",
+    "image": (
+        'the preprocessing of image files: "imagenet"; the range of the pixels, as "0..1", "-1..1" or "0..255"; or a '
+        "line [image], and its keys below"
+    ),
     "channels": "the colour channels to convert to (L is greyscale)",
     "shortest_edge": "an integer, in pixels: resize proportionally to this shorter edge",
     "longest_edge": "an integer, in pixels: resize to this longer edge; with shortest_edge, a maximum",
@@ -112,6 +117,7 @@ EXPECTED: Final = {
     "std": "one number above 0, or a list with one for each channel: the divisor after that",
     "layout": "the order of the axes, if the input's shape does not show it",
     "reduce_jpeg": "true or false: decode large JPEGs at a reduced size, which is faster but changes outputs",
+    "like_pillow": "true or false: decode as Pillow's convert does, which drops transparency and clips 16-bit grey",
 }
 """Each key's description, for errors, the comments of a written file, and the reference."""
 
@@ -160,6 +166,7 @@ _TOP_KEYS: Final = (
     "accelerate",
     "parameters",
     "dates",
+    "zones",
     "integers",
     "categories",
     "offset",
@@ -219,7 +226,8 @@ def read(content: bytes) -> Parts:
     return Parts(
         inputs=inputs,
         outputs=outputs,
-        image=_read_image(table.get("image", {})),
+        image=_read_image(image := table.get("image", {})),
+        image_preset=image if isinstance(image, str) else "",
         labels=() if isinstance(labels, str) else _read_value(table, "labels", tuple[str, ...], "") or (),
         labels_file=_file_name(labels, "labels") if isinstance(labels, str) else "",
         example="" if example is None else _file_name(example, "example"),
@@ -234,7 +242,9 @@ def read(content: bytes) -> Parts:
         threads=_read_value(table, "threads", _Threads, "") or 0,
         parameters=_read_value(table, "parameters", tuple[str, ...], "") or (),
         dates=_read_dates(table),
+        zones=_read_value(table, "zones", dict[str, str], "") or {},
         integers=_read_value(table, "integers", tuple[str, ...], "") or (),
+        lists_integers="integers" in table,
         categories=_read_value(table, "categories", tuple[str, ...], "") or (),
         accelerate=_read_value(table, "accelerate", bool, "") is not False,
         needs=_read_needs(table),
@@ -282,6 +292,7 @@ def write(signature: Signature) -> str:
     if signature.sources.get("dates") == NAME:
         dates = (one for one in signature.schema if one.type == DATETIME)
         lines += [f"dates.{toml_value(one.name)} = {toml_value(one.format)}" for one in dates]
+    lines += [f"zones.{toml_value(one.name)} = {toml_value(one.zone)}" for one in signature.schema if one.zone]
     if signature.sources.get("integers") == NAME:
         lines.append(_format_list("integers", [str(one.name) for one in signature.schema if one.type == "int64"]))
     if signature.categories:
@@ -301,6 +312,8 @@ def write(signature: Signature) -> str:
         lines.append('# labels = "labels.txt"  # the names of an output\'s values, one a line')
     lines.append(f"top_k = {signature.top_k}" if signature.top_k else "# top_k = 5  # return the top labels")
     lines.append('# example = "rows.csv"  # an input on which a new version must succeed before it serves')
+    if signature.image is None and any(spec.meaning == IMAGE and spec.type in TYPES for spec in specs):
+        lines.append(f'# image = "imagenet"  # lets it take image files: {" | ".join(PRESETS)}')
     for what, some in (("inputs", signature.inputs), ("outputs", signature.outputs)):
         for spec in some:
             lines += ["", f"[[{what}]]", f"name = {toml_value(spec.name)}", f"batch_axis = {_format_axis(spec)}"]
@@ -424,6 +437,8 @@ def _read_dates(table: Mapping[str, Any]) -> dict[str, str]:
 
 def _read_image(table: Any) -> dict[str, Any]:
     """The given fields of ImagePreprocessing."""
+    if isinstance(table, str) and table in PRESETS:
+        return dict(PRESETS[table])
     if not isinstance(table, dict):
         raise InvalidArgument(f"{NAME}: image is {_format_value(table)}: expected {EXPECTED['image']}")
     table = {key: _expand_scalar(key, value) for key, value in _with_standard_keys(table, "std", "image").items()}
@@ -477,7 +492,8 @@ def _steps(rule: ImagePreprocessing) -> Iterable[tuple[str, Any]]:
     """The preprocessing steps, defaults included: a config beside the model may specify others."""
     sized = rule.shortest_edge or rule.longest_edge or rule.size or rule.letterbox
     defaults = ImagePreprocessing()
-    unused = {"resample": not sized, "fill": not rule.letterbox, "crop_down": not rule.crop, "reduce_jpeg": True}
+    unused = {"resample": not sized, "fill": not rule.letterbox, "crop_down": not rule.crop}
+    unused |= {"reduce_jpeg": True, "like_pillow": True}
     for key in _IMAGE_KEYS:
         value = getattr(rule, key)
         if value not in (None, "") and not (unused.get(key) and value == getattr(defaults, key)):

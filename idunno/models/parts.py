@@ -28,6 +28,7 @@ class Parts(msgspec.Struct, frozen=True, omit_defaults=True):
     inputs: tuple[TensorSpecParts, ...] = ()
     outputs: tuple[TensorSpecParts, ...] = ()
     image: dict[str, Any] = {}
+    image_preset: str = ""  # the name of the preprocessing in `image`
     labels: tuple[str, ...] = ()
     labels_file: str = ""  # in the model's folder, one label a line
     example: str = ""  # in the model's folder: an input on which a new version must succeed
@@ -42,7 +43,9 @@ class Parts(msgspec.Struct, frozen=True, omit_defaults=True):
     threads: int = 0  # for a web app's handlers; 0: as its command says
     parameters: tuple[str, ...] = ()  # the names of arguments that callers may pass
     dates: dict[str, str] = {}  # each date column's format; "": it is inferred
+    zones: dict[str, str] = {}  # the time zone of a date column
     integers: tuple[str, ...] = ()  # the inputs of a Spark ML pipeline that were integer columns
+    lists_integers: bool = False  # `integers` is given, even if it is empty
     accelerate: bool = True
     categories: tuple[str, ...] = ()  # the columns of a LightGBM model that were pandas categoricals
     env: dict[str, str] = {}  # environment variables
@@ -51,6 +54,8 @@ class Parts(msgspec.Struct, frozen=True, omit_defaults=True):
     @property
     def machine_version(self) -> int:
         """The state machine version from which no worker would ignore or refuse a setting."""
+        if self.image_preset or "like_pillow" in self.image:
+            return 12
         if self.threads:
             return 9
         return 8 if "reduce_jpeg" in self.image else 0

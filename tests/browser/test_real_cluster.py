@@ -139,8 +139,9 @@ def a_dropped_model_classifies_a_dropped_image(page, cluster, client, tmp_path):
     for name in ("onnx/model.onnx", ".git/HEAD"):
         (file := tmp_path / "Digits" / name).parent.mkdir(parents=True)
         file.write_bytes((DIGITS / "digits.onnx").read_bytes())
+    (tmp_path / "Digits" / "model.toml").write_text('image = "0..1"')
     page.drop(tmp_path / "Digits")
-    page.shows("A new model, 1 file,", "dialog[open]")
+    page.shows("A new model, 2 files,", "dialog[open]")
     page.click("dialog[open] button.main:enabled")
     page.click("dialog a.main")
     page.wait("document.querySelector('.image')")

@@ -26,7 +26,7 @@ def cluster() -> Iterator[Cluster]:
 
 
 def test_the_examples_of_the_python_page_run(cluster: Cluster, tmp_path: Path) -> None:
-    for name in ("digits.onnx", "digits.zip", "seven.png"):
+    for name in ("digits.onnx", "digits.toml", "digits.zip", "seven.png"):
         shutil.copy(DIGITS / name, tmp_path)
     environment = cluster.environment() | {"IDUNNO_CLUSTER": str(cluster.directory)}
     done = subprocess.run(

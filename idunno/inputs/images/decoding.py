@@ -1,7 +1,8 @@
 # Decodes an image file to upright 8-bit pixels.
 #
 # Rule 1: an image is decoded as viewers show it: rotated by its EXIF orientation, on white where it
-#         is transparent, the first frame of an animation, the first page of a TIFF.
+#         is transparent, the first frame of an animation, the first page of a TIFF. A model
+#         whose library drops transparency, and clips 16-bit grey, gets that (`like_pillow`).
 # Rule 2: every file may be hostile. Its size is checked before anything is decoded.
 # Rule 3: what 8 bits cannot represent (floating-point or 32-bit values) is refused, not guessed.
 from __future__ import annotations
@@ -81,7 +82,13 @@ _NON_IMAGES: Final = (
 
 
 def decode(
-    content: bytes, mode: str, resize: Resize | None = None, resample: int = 0, *, reduce: bool = False
+    content: bytes,
+    mode: str,
+    resize: Resize | None = None,
+    resample: int = 0,
+    *,
+    reduce: bool = False,
+    like_pillow: bool = False,
 ) -> Image.Image:
     """The image in `mode`, which is L (grey) or RGB, resized with Pillow's filter `resample`.
 
@@ -92,7 +99,7 @@ def decode(
         opened = _open(content)
         draft = _reduce(opened, content, resize) if reduce or opened.width * opened.height > PIXELS_MAX else None
         opened.load()
-        turn, image = _find_transpose(opened), _eight_bits(opened, mode)
+        turn, image = _find_transpose(opened), _eight_bits(opened, mode, like_pillow=like_pillow)
         if reduce and draft is not None:  # the reduced size is rounded up, which must not move a crop or a letterbox
             size, box = draft
             image, resize = image.resize(size, resample, box), None
@@ -177,23 +184,21 @@ def _is_reducible(image: JpegImagePlugin.JpegImageFile, content: bytes) -> bool:
 
 def _find_transpose(image: Image.Image) -> Image.Transpose | None:
     """The transposition that makes the image upright."""
-    content = image.info.get("exif")
-    if not content:
-        return None
-    exif = Image.Exif()
     try:
-        exif.load(content)
-        return _TRANSPOSES.get(exif.get(_ORIENTATION, 1))
+        return _TRANSPOSES.get(image.getexif().get(_ORIENTATION, 1))
     except _DECODE_ERRORS:  # as in viewers, broken EXIF is ignored
         return None
 
 
-def _eight_bits(image: Image.Image, mode: str) -> Image.Image:
+def _eight_bits(image: Image.Image, mode: str, *, like_pillow: bool) -> Image.Image:
     if isinstance(image, TiffImagePlugin.TiffImageFile):
         _check_tiff(image.tag_v2)
     if image.mode == "F" or (image.mode == "I" and image.format != "PNG"):
         kind = "floating-point" if image.mode == "F" else "signed or 32-bit"
         raise RowError(f"holds {kind} values, whose black and white are unknown: save it with 8 or 16 bits")
+    if like_pillow:
+        image.info.pop("transparency", None)  # it would only cause a warning
+        return image if image.mode == mode else image.convert(mode)
     if image.mode.startswith("I"):
         return _by_strips(image, _high_byte(image)).convert(mode)
     clear = image.info.get("transparency")

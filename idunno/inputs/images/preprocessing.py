@@ -2,8 +2,8 @@
 #
 # Rule 1: the steps and their rounding are those of torchvision and Hugging Face, so that a model
 #         sees what it was trained on.
-# Rule 2: by default, preprocessing is inferred from the input: images are stretched to its fixed
-#         height and width, and divided by 255 for floating-point types but not for integer ones.
+# Rule 2: steps that a declared preprocessing omits are inferred from the input: images are
+#         stretched to its fixed height and width, and divided by 255 for floating-point types.
 # Rule 3: preprocessing that cannot fit the input is refused at load, not image by image.
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _Shape: TypeAlias = tuple[str, int | None, int | None, int | None]
 
 
 def default_rule(spec: TensorSpec) -> ImagePreprocessing | None:
-    """The default preprocessing for an input. None: it takes no images."""
+    """The steps that hold unless others are declared. None: no image fits the input."""
     if _shape(spec) is None or spec.type == "int8":  # 255 does not fit into int8: only a user knows how
         return None
     return settle(ImagePreprocessing(scale=1 / 255 if spec.type.startswith("float") else 1.0), spec)
@@ -134,7 +134,8 @@ def preprocess(content: bytes, spec: TensorSpec, rule: ImagePreprocessing) -> Ar
     """
     rule = _complete_rule(rule, spec)
     mode, resample = "L" if rule.channels == "L" else "RGB", RESAMPLES.index(rule.resample)
-    image = decode(content, mode, partial(_target_size, rule), resample, reduce=rule.reduce_jpeg)
+    resize = partial(_target_size, rule)
+    image = decode(content, mode, resize, resample, reduce=rule.reduce_jpeg, like_pillow=rule.like_pillow)
     if rule.letterbox is not None:
         image = _center_crop(image, rule.letterbox, rule.fill)
     if rule.crop is not None:

@@ -28,7 +28,7 @@ from idunno.inputs.images.preprocessing import preprocess
 from idunno.inputs.tables.typed import frame_of
 from idunno.inputs.tensors import raw_inputs
 from idunno.models.columns import MISSING_MARKERS
-from idunno.models.signature import IMAGE, TEXT, Signature, TensorSpec, row_size, takes_frame, takes_raw
+from idunno.models.signature import DEFAULT, IMAGE, TEXT, Signature, TensorSpec, row_size, takes_frame, takes_raw
 
 ORIGIN: Final = "(origin)"
 """The key in `Group.shared` of the input's Origin, for a model with `training`. JSON has none."""
@@ -306,8 +306,8 @@ def _convert_row(value: object, spec: TensorSpec, signature: Signature) -> Array
     if not isinstance(value, EncodedImage):
         return values.row(value, spec, values.text_cells(spec, signature))
     if signature.image is None:
-        refused = signature.sources.get(IMAGE, "") if spec.meaning == IMAGE else ""
-        raise RowError(f"is an image, and {refused}" if refused else f"is an image, the model's input is {spec}")
+        why = signature.sources.get(IMAGE, DEFAULT)
+        raise RowError(f"is an image, the model's input is {spec}" if why == DEFAULT else f"is an image, and {why}")
     return preprocess(value.content, spec, signature.image)
 
 

@@ -19,7 +19,7 @@ from idunno.inputs.images.preprocessing import default_rule, settle
 from idunno.models import model_toml
 from idunno.models.batching import BatchPolicy, Mode, Reason
 from idunno.models.columns import IMPUTED_MARKERS, MISSING_MARKERS, samples_of
-from idunno.models.configs import CONFIG, Configs, read_configs
+from idunno.models.configs import CONFIG, IMAGENET, Configs, read_configs
 from idunno.models.parts import Parts, TensorSpecParts
 from idunno.models.signature import (
     BYTES,
@@ -322,20 +322,25 @@ def _image_rule(
 ) -> ImagePreprocessing | None:
     """The image preprocessing. None: the model takes no images, or `sources` has the reason."""
     spec = next((spec for spec in signature.inputs if spec.meaning == IMAGE), signature.inputs[0])
-    rule = default_rule(spec) or ImagePreprocessing()
-    steps = settings.image.keys() - {"reduce_jpeg"}  # which alone lifts no refusal, nor the warning of a default
-    if steps or (settings.image and not configs.refusal):
-        sources[IMAGE] = model_toml.NAME if steps or configs.image else DEFAULT
-        rule = _override(rule, configs.image if spec.meaning == IMAGE else {}, settings.image)
-    elif spec.meaning != IMAGE or not (configs.image or configs.refusal):
-        sources[IMAGE] = DEFAULT
-        return default_rule(spec)
-    elif configs.refusal:  # the model may be used with numbers
+    default, declared = default_rule(spec), settings.image
+    of_configs = configs.image if spec.meaning == IMAGE else {}
+    if declared.keys() - {"reduce_jpeg"}:  # which alone declares nothing
+        sources[IMAGE] = model_toml.NAME
+    elif spec.meaning == IMAGE and configs.refusal:  # the model may be used with numbers
         sources[IMAGE] = configs.refusal
         return None
+    elif of_configs:
+        sources[IMAGE] = model_toml.NAME if declared else configs.sources[IMAGE]
+    elif default is not None and spec.type.startswith("float"):
+        sources[IMAGE] = _undeclared(default)
+        return None
     else:
-        sources[IMAGE] = configs.sources[IMAGE]
-        rule = _override(rule, configs.image)
+        sources[IMAGE] = DEFAULT
+        if not declared:
+            return default
+    if settings.image_preset == IMAGENET and default is not None and default.size and all(default.size):
+        declared = declared | {"crop": default.size, "shortest_edge": round(max(default.size) * 256 / 224)}
+    rule = _override(default or ImagePreprocessing(), {} if settings.image_preset else of_configs, declared)
     try:
         rule = settle(rule, spec)
         if {"scale", "mean", STD} & settings.image.keys():
@@ -351,6 +356,17 @@ def _image_rule(
             raise InvalidArgument(sources[IMAGE]) from None
         return None
     return rule
+
+
+def _undeclared(default: ImagePreprocessing) -> str:
+    """Why a floating-point input gets no image files: any range of values would give an answer."""
+    name, what, other = "0..1", "pixels divided by 255", ""
+    if default.channels == "RGB":
+        name, what, other = IMAGENET, "that of ImageNet", f'; for {what}, write `image = "{name}"`'
+    return (
+        f"the model's preprocessing is not known: for {what}, deploy it with `--option image={name}`, or with the line "
+        f'`image = "{name}"` in its .toml file{other}; see `idunno docs images`'
+    )
 
 
 def _check_scale(rule: ImagePreprocessing) -> None:

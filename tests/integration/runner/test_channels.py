@@ -110,6 +110,7 @@ async def inferred(runner: ChildRunner, folder: Path, name: str, content: bytes)
 async def test_rows_and_files_are_answered_as_a_job_answers_them(tmp_path: Path) -> None:
     (tmp_path / "m").mkdir()
     (tmp_path / "m" / "digits.onnx").write_bytes((EXAMPLES / "digits.onnx").read_bytes())
+    (tmp_path / "m" / "model.toml").write_text('image = "0..1"')
     images = np.arange(3 * 64, dtype=np.float32).reshape(3, 8, 8) % 17
     async with opened(tmp_path, tmp_path / "m") as (runner, asker):
         truth = await inferred(runner, tmp_path, "in.npy", npy(images))

@@ -64,6 +64,7 @@ def with_child(work: Callable[[ChildRunner], Awaitable[None]], folder: Path, mod
 def digits(folder: Path) -> Path:
     (folder / "m").mkdir()
     (folder / "m" / "digits.onnx").write_bytes((EXAMPLES / "digits.onnx").read_bytes())
+    (folder / "m" / "model.toml").write_text('image = "0..1"')
     return folder / "m"
 
 

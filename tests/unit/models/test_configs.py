@@ -21,6 +21,7 @@ def read(preprocessor: dict[str, Any] | None = None, config: dict[str, Any] | No
 def rule(preprocessor: dict[str, Any], config: dict[str, Any] | None = None) -> ImagePreprocessing:
     found = read(preprocessor, config)
     assert (found.refusal, found.sources.get("picture")) == ("", "preprocessor_config.json")
+    assert found.image.pop("like_pillow")
     return ImagePreprocessing(**found.image)
 
 

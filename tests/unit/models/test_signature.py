@@ -59,10 +59,10 @@ def test_stored_reasons_are_recognised_and_shown_in_standard_words():
     assert batching_reason(untried) == "synthetic rows cannot be run: no"
 
 
-def test_the_digits_example_specifies_its_default_preprocessing():
+def test_the_digits_example_specifies_its_preprocessing():
     files = find_model(Path(__file__).parents[3] / "examples" / "digits" / "digits.onnx").files
     (toml,) = (file.path.read_text() for file in files if file.name == "model.toml")
     specified, default = (signature(text, ("N", 1, 8, 8)) for text in (toml, ""))
-    assert rules_of(specified) == rules_of(default)
+    assert rules_of(specified) == rules_of(signature('image = "0..1"', ("N", 1, 8, 8)))
     assert list(deploy_notices("digits", default))
     assert not list(deploy_notices("digits", specified))

@@ -184,7 +184,6 @@ def test_a_deploy_tells_what_the_user_must_know(folder: Path, caplog: pytest.Log
     fake.world.model_story = [model("dog")]
     play(fake, lambda cluster: cluster.deploy("dog", folder))
     assert "one row at a time: the answers of two queries differ" in caplog.text
-    assert "no image preprocessing is set for dog" in caplog.text
 
 
 def test_a_scheduler_that_lacks_a_built_in_kind_is_called_outdated(folder: Path) -> None:

@@ -1,19 +1,27 @@
 # The signature of an ONNX model, from its graph, a model.toml and the config files in its folder.
 from __future__ import annotations
 
+import io
 import json
+import re
+import warnings
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 import msgspec
+import numpy as np
 import pytest
+from PIL import Image, ImageOps
 
 from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.client.serving.signatures import deploy_notices
-from idunno.inputs.common.rows import EncodedImage
+from idunno.inputs.common.rows import Chunk, EncodedImage
+from idunno.inputs.images.preprocessing import preprocess
+from idunno.inputs.tensors.feeds import feeds
 from idunno.models import model_toml
-from idunno.models.signature import ImagePreprocessing, Signature
+from idunno.models.signature import Signature, rules_of
+from tests.support.samples.image_files import saved
 from tests.support.samples.onnx_graphs import answers, made
 from tests.support.worker import png
 
@@ -111,12 +119,56 @@ def test_labels_for_an_output_of_unknown_width_are_said_to_be_unsure(tmp_path: P
     assert any("2 values get labels" in line for line in deploy_notices("m", found))
 
 
-def test_images_are_prepared_as_the_files_say(tmp_path: Path) -> None:
-    plain = signature(tmp_path, IMAGES, {})
-    assert (plain.image, plain.sources["picture"]) == (
-        ImagePreprocessing("RGB", scale=1 / 255, layout="CHW"),
-        "default",
+@pytest.mark.parametrize("shape", ["3,8,8", "8,8,1", "8,8", "64"])
+def test_a_float_input_takes_image_files_only_with_the_line_that_its_refusal_gives(tmp_path: Path, shape: str) -> None:
+    graph = IMAGES.replace("3,H,W", shape)
+    model, zeros = made(tmp_path, graph), np.zeros(tuple(map(int, shape.split(",")))).tolist()
+    assert answers(model, [zeros]) == [zeros]
+    (refusal,) = feeds(Chunk([0], [EncodedImage(png(value=51))]), model.signature)[1].values()
+    lines = re.findall('`(image = ".*?")`', refusal.error)
+    assert len(lines) == 1 + (shape == "3,8,8")
+    for line in lines:
+        assert signature(tmp_path, graph, {"model.toml": line}).image is not None
+    assert np.allclose(answers(made(tmp_path, graph), [EncodedImage(png(value=51))]), 0.2)
+
+
+@pytest.mark.parametrize(("shape", "edge", "side"), [("H,W", 256, 224), ("224,224", 256, 224), ("299,299", 342, 299)])
+def test_imagenet_is_the_standard_transform_of_torchvision(tmp_path: Path, shape: str, edge: int, side: int) -> None:
+    found = signature(tmp_path, IMAGES.replace("H,W", shape), {"model.toml": 'image = "imagenet"'})
+    image = Image.fromarray(np.random.default_rng(0).integers(0, 256, (90, 131, 4), np.uint8))
+    resized = image.convert("RGB").resize((int(edge * 131 / 90), edge), Image.Resampling.BILINEAR)
+    left, top = round((resized.width - side) / 2), round((edge - side) / 2)
+    pixels = np.asarray(resized.crop((left, top, left + side, top + side))) / 255
+    wanted = (pixels - [0.485, 0.456, 0.406]) / [0.229, 0.224, 0.225]
+    assert np.allclose(
+        preprocess(saved(image, "PNG"), found.inputs[0], found.image), wanted.transpose(2, 0, 1), 0, 1e-5
     )
+    assert (
+        signature(tmp_path, IMAGES.replace("H,W", shape), {"model.toml": model_toml.write(found)}).image == found.image
+    )
+
+
+@pytest.mark.parametrize("mode", ["RGBA", "LA", "P", "L", "1", "I;16"])
+def test_a_hub_model_gets_an_image_as_transformers_loads_it(tmp_path: Path, mode: str) -> None:
+    config = {
+        "image_processor_type": "ViTImageProcessor",
+        "do_resize": False,
+        "do_rescale": False,
+        "do_normalize": False,
+    }
+    found = signature(tmp_path, IMAGES, {"preprocessor_config.json": json.dumps(config)})
+    cells, exif = np.random.default_rng(0).integers(0, 256, (3, 5, 4), np.uint8), Image.Exif()
+    image = Image.fromarray(cells[..., 0] * np.uint16(2)) if mode == "I;16" else Image.fromarray(cells).convert(mode)
+    exif[0x0112] = 6
+    content = saved(image, "PNG", exif=exif)
+    with warnings.catch_warnings(action="ignore"):
+        wanted = ImageOps.exif_transpose(Image.open(io.BytesIO(content))).convert("RGB")
+    assert np.array_equal(preprocess(content, found.inputs[0], found.image).transpose(1, 2, 0), wanted)
+    as_in_0_8 = msgspec.structs.replace(found, picture=msgspec.structs.replace(found.image, like_pillow=False))
+    assert rules_of(found) == rules_of(as_in_0_8)
+
+
+def test_images_are_prepared_as_the_files_say(tmp_path: Path) -> None:
     found = signature(tmp_path, IMAGES, {"preprocessor_config.json": json.dumps(CONFIG)})
     assert found.sources["picture"] == "preprocessor_config.json"
     (answer,) = answers(made(tmp_path, IMAGES), [EncodedImage(png(value=255))])
@@ -156,9 +208,9 @@ def test_reduce_jpeg_adds_to_a_configuration(tmp_path: Path, files: dict[str, st
 
 def test_reduce_jpeg_alone_is_no_preprocessing(tmp_path: Path) -> None:
     with pytest.raises(InvalidArgument, match="images that are resized"):
-        signature(tmp_path, IMAGES, REDUCE)
+        signature(tmp_path, IMAGES.replace("float", "uint8"), REDUCE)
     fixed = IMAGES.replace("H,W", "8,8")
-    assert signature(tmp_path, fixed, REDUCE).sources["picture"] == "default"
+    assert signature(tmp_path, fixed, REDUCE).image is None
     assert signature(tmp_path, fixed, {"preprocessor_config.json": "garbage"}).image is None
 
 
