@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import os
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from idunno.base.errors import InvalidArgument, NotFound
+from idunno.base.errors import InvalidArgument
 from idunno.client import compat
 from idunno.client.connection.base import Base
 from idunno.client.deploy.checking import Checked
@@ -25,16 +24,16 @@ from idunno.features.secrets.client.deploying import check_variables
 from idunno.models.findings import Finding
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.web import WEB
-from idunno.models.kinds import FoundModel
+from idunno.models.kinds import WITH_OWN_STEPS, FoundModel
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.launch import GivenOptions, Start, entry_in
 from idunno.models.requirements.python_choice import CHOICE_SINCE
 from idunno.planner.compat import is_told_by_sentence
 from idunno.planner.runs.dropped import Dropped
+from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.runs.spec import RecordedFlags, RunSpec, run_spec
 from idunno.planner.runs.supplied import unsupplied
-from idunno.scheduler.api.calls import GET_MODEL, GetModel
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +52,6 @@ class VersionPlan:
 async def plan_version(client: Base, request: DeployRequest, checked: Checked, source: Source) -> VersionPlan:
     """Raises InvalidArgument, Incompatible, Conflict, PermissionDenied, OSError."""
     found, resolved = source.found, source.resolved
-    await _check_keeps_app(client, request.model, found)
     flags = RecordedFlags(checked.provisions.access, request.needs, request.counts)
     spec = await asyncio.to_thread(run_spec, found.runtime, found.run_files, flags, checked.provisions.config)
     if spec.launch.container is not None and found.image is None:
@@ -79,6 +77,8 @@ async def plan_version(client: Base, request: DeployRequest, checked: Checked, s
     )
 
     serving = await serving_version(client, request.model)
+    if serving is not None:
+        await asyncio.to_thread(check_keeps_kind, serving.runtime, found, source.project)
     await asyncio.to_thread(check_hides_env_files, found, serving, spec.config)
     choice = await replicas.choice_in_cluster(client, spec, serving, is_declared=source.is_declared)
     counts = None if source.is_declared else choice.counts  # in a cluster file, an omitted count means its default
@@ -132,11 +132,22 @@ def _name_in_project(file: Path, deployed: Path) -> str:
     return Path(os.path.relpath(file, root_of(deployed))).as_posix()
 
 
-async def _check_keeps_app(client: Base, model: str, found: FoundModel) -> None:
-    """Raises InvalidArgument if a forgotten option would replace an app by its bare model."""
-    with suppress(NotFound):  # the model is new
-        if found.app_commands and (await client._call(GET_MODEL, GetModel(model))).runtime == WEB:
+def check_keeps_kind(serving: str, found: FoundModel, options: ProjectOptions) -> None:
+    """Raises InvalidArgument if a folder with both an app and a model would replace one by the
+    other, unasked. `serving`: the kind that serves now."""
+    if serving == WEB and found.app_commands:
+        raise InvalidArgument(
+            f"{options.model} is a web app, and this would replace it by a model of kind {found.runtime}. If you want "
+            f"that, deploy the model's file, or name the app in {IGNORE}. To serve the app:\n\n{found.app_commands}"
+        )
+    is_asked = options.web or options.route or options.container or not os.path.isdir(options.path)
+    if found.runtime == WEB and serving not in (WEB, *WITH_OWN_STEPS) and not is_asked:
+        from idunno.models.kinds.usage import is_model_file  # it would slow other deploys
+
+        if any("/" not in file.name and file.path and is_model_file(file.path) for file in found.files):
+            app = entry_in(next(file.content for file in found.files if file.name == ENTRY)).entry
             raise InvalidArgument(
-                f"{model} is a web app, and this would replace it by a model of kind {found.runtime}. If you want that, "
-                f"deploy the model's file, or name the app in {IGNORE}. To serve the app:\n\n{found.app_commands}"
+                f"{options.model} is a model of kind {serving}, and this would replace it by the web app in {app}. To "
+                f"keep the model, deploy its file, or name the app in {IGNORE}. To serve the app:\n\n"
+                f"{replace(options, web=app).deploy_command()}"
             )

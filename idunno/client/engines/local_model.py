@@ -24,6 +24,7 @@ from idunno.client.serving.python_input import as_dense
 from idunno.client.serving.tables import partition_of, table_of
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import find_model, upstream
+from idunno.models.kinds.unknown import NoSingleModel
 from idunno.models.signature import Signature
 
 if TYPE_CHECKING:
@@ -118,6 +119,7 @@ def load(
     api: str = "",
     keep: str | Sequence[str] = (),
     keep_all: bool = False,
+    drop: str | Sequence[str] = (),
     on_error: Literal["raise", "column"] = "raise",
     sample: Any = None,
     schema: Any = None,
@@ -134,11 +136,19 @@ def load(
 
     >>> idunno.load("example:iris").predict([[5.1, 3.5, 1.4, 0.2]])
     """
-    chosen = checked_options(keep, keep_all, column, params, on_error, per_partition)
+    chosen = checked_options(keep, keep_all, drop, column, params, on_error, per_partition)
     if upstream.is_source(path) or (isinstance(path, str) and ("://" in path or path.startswith("hf:"))):
         raise InvalidArgument("load takes a file or folder on this machine: download the model first, or deploy it")
     local = example_or_path(path)
-    found = find_model(local, api)
+    try:
+        found = find_model(local, api)
+    except NoSingleModel as error:
+        from idunno.models.kinds.usage import files_below
+        from idunno.planner.projects.drafts import draft_advice
+
+        if local.is_dir() and (draft := draft_advice(local, files_below(local))):
+            raise InvalidArgument(f"{error}\n\n{draft}") from None
+        raise
     if found.conversion is not None:
         raise InvalidArgument(
             f"{path} has to be converted first: deploy it, and use `cluster.predictor(NAME, local=True)`"

@@ -37,6 +37,8 @@ if TYPE_CHECKING:
 GROUP: Final = "idunno.kinds"
 WITHOUT_CODE: Final = frozenset(("xgboost", "lightgbm", "catboost", "onnx", "sparkml"))
 """Their loaders import and evaluate nothing of a model's files. Any other kind may."""
+WITH_OWN_STEPS: Final = frozenset(("python", "mlflow", "bentoml", "mlserver", "torchserve"))
+"""Their owner has said how an input reaches the model, so no other file of a folder is needed."""
 BUILT_IN: Final = {
     "mlserver": "idunno.runtimes.mlserver.find:KIND",
     "mlflow": "idunno.runtimes.mlflow.find:KIND",
@@ -216,7 +218,7 @@ def _recognised(path: Path, api: str, notes: list[str]) -> FoundModel | None:
             notes.append(f"{path} is served as ONNX, which takes token ids: with `--task`, it takes texts")
         used = models_in_use(one, {name: file.path for name, file in files.items() if file.path}, found.entry)
         if path.is_dir():
-            notes += ignored_warning(path, used.values(), found.entry)
+            notes += ignored_warning(path, used.values(), found.entry, is_bare=one.name not in WITH_OWN_STEPS)
         if one.runs_code:
             files[ENTRY] = made_file(ENTRY, json.dumps({"entry": found.entry, "api": found.api}).encode())
             if found.requirements and REQUIREMENTS not in files:

@@ -19,13 +19,16 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
+from idunno.models.findings import Gain
 from idunno.models.kinds.code_paths import CodePaths, imports
 from idunno.models.kinds.contents import head, is_pickle, pieces
 from idunno.models.kinds.files import walk
-from idunno.models.kinds.folders import LISTED_MAX
+from idunno.models.kinds.folders import ENTRY, LISTED_MAX
+from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.repositories import CONFIG
 from idunno.models.kinds.survey_cache import Section
 from idunno.models.kinds.syntax_trees import per_node, tree_of
+from idunno.models.kinds.unknown import NoSingleModel
 from idunno.models.known import weights
 
 EXPECT: Final = "`--expect FILE` checks a deploy against your own outputs"
@@ -42,6 +45,42 @@ _OF_TRANSFORMERS: Final = re.compile(
     r"|rng_state|scaler\.pt).*"
 )
 """Beside a config.json: the same weights in other formats, and the state of their training."""
+_STEP_NAME: Final = re.compile(r"(?i)scal(er|ing)|encoder|vectori[sz]er|tokeni[sz]er|imputer|preprocess|normali[sz]")
+_IN_PICKLES: Final = re.compile(
+    rb"(?P<step>sklearn\.(preprocessing\.(?!_?label)|compose|decomposition|impute|feature_(extraction|selection)"
+    rb"|kernel_approximation|random_projection)|category_encoders\.|feature_engine\.|keras[\w.]*preprocessing)"
+    rb"|sklearn\.(?P<model>linear_model|ensemble|tree|neighbors|neural_network|naive_bayes|svm|cluster|discriminant)"
+    rb"|(?:xgboost|lightgbm|catboost)\.(?P<booster>sklearn|core.{1,4}CatBoost)|Dict(?P<dicts>Vectorizer)"
+    rb"|ngram_(?P<texts>range)|feature_(?P<names>names_in_)|Column(?P<frame>Transformer)"
+    rb"|(?:GaussianNB|HistGradient|dual_coef_)(?P<dense>)|sklearn\.preprocessing\._?(?P<labels>label)",
+    re.DOTALL,
+)
+
+
+def signs_in(path: Path) -> set[str | None]:
+    """What a pickle or a file of skops holds, by the groups of _IN_PICKLES."""
+    with suppress(InvalidArgument, OSError):  # rule 2
+        if path.suffix == ".skops" or is_pickle(path):
+            return {found.lastgroup for piece in pieces(path) for found in _IN_PICKLES.finditer(piece)}
+    return set()
+
+
+def is_step(path: Path) -> bool:
+    """Whether a model file holds only what prepares a model's input or output, such as a scaler."""
+    signs = signs_in(path)
+    is_named = bool(_STEP_NAME.search(path.stem)) and is_pickle(path)
+    return (is_named or bool(signs & {"step", "labels"})) and not signs & {"model", "booster"}
+
+
+def refuse_steps(entry: str, unused: Mapping[str, Path], otherwise: str) -> None:
+    """Raises NoSingleModel if a step is among the `unused` model files. Without it the model would
+    answer all the same, but wrongly."""
+    if steps := [name for name, path in unused.items() if is_step(path)]:
+        raise NoSingleModel.outside_container(
+            Gain.OWN_SERVER,
+            f"{entry or 'the model'} would be served without {some_of(steps)}: load each file in a model.py, or save "
+            f"them as one Pipeline (`idunno docs scripts`); if the model needs no other file, {otherwise}",
+        )
 
 
 def is_model_file(path: Path) -> bool:
@@ -115,8 +154,9 @@ def module_files(module: str) -> list[str]:
     return [f"{one}{end}" for one in (path, *path.parents[:-1]) for end in (".py", "/__init__.py")]
 
 
-def ignored_warning(folder: Path, used: Collection[Path], entry: str) -> list[str]:
-    """The warning about the other model files in a deployed folder, if there are any."""
+def ignored_warning(folder: Path, used: Collection[Path], entry: str, *, is_bare: bool = False) -> list[str]:
+    """The warning about the other model files in a deployed folder, if there are any. `is_bare`:
+    the model says nothing of its input's preparation. Raises NoSingleModel."""
     served = {path.name for path in used}
     has_gguf, is_repository = any(name.lower().endswith(".gguf") for name in served), (folder / CONFIG).is_file()
 
@@ -132,6 +172,10 @@ def ignored_warning(folder: Path, used: Collection[Path], entry: str) -> list[st
     names = [name for name, path in models.items() if path.resolve() not in targets and not is_variant(path)]
     if not names:
         return []
+    if is_bare and not (folder / ENTRY).is_file():  # the files of a stored version stay that version
+        alone = next((str(path) for path in used if path.name == entry), "")
+        how = f"give its own path, {alone}" if alone else f"name that file in {IGNORE}"
+        refuse_steps(entry, {name: models[name] for name in names}, how)
     why = f"{entry} does not seem to load" if entry.endswith(".py") else f"{entry or 'the model'} is served without"
     return [
         f"warning: {why} {some_of(names, NAMED_MAX)}: to chain several files, load each in a model.py, or save them "

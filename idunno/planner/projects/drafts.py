@@ -15,10 +15,9 @@ from pathlib import Path, PurePosixPath
 from textwrap import indent
 from typing import Final
 
-from idunno.base.errors import InvalidArgument
-from idunno.models.kinds.contents import head, is_pickle, pieces
+from idunno.models.kinds.contents import head, is_pickle
 from idunno.models.kinds.releases import saved_releases
-from idunno.models.kinds.usage import is_model_file
+from idunno.models.kinds.usage import is_model_file, signs_in
 
 SCRIPT_BYTES_MAX: Final = 256 * 1024
 PICKLES_MAX: Final = 8
@@ -28,14 +27,6 @@ _IMPORTS: Final = {
     "np": "import numpy as np",
     "pd": "import pandas as pd",
 }
-_IN_PICKLES: Final = re.compile(
-    rb"sklearn\.(?P<step>preprocessing\.(?!_?label)|compose|decomposition|impute|feature_(extraction|selection))"
-    rb"|sklearn\.(?P<model>linear_model|ensemble|tree|neighbors|neural_network|naive_bayes|svm|cluster|discriminant)"
-    rb"|(?:xgboost|lightgbm|catboost)\.(?P<booster>sklearn|core.{1,4}CatBoost)|Dict(?P<dicts>Vectorizer)"
-    rb"|ngram_(?P<texts>range)|feature_(?P<names>names_in_)|Column(?P<frame>Transformer)"
-    rb"|(?:GaussianNB|HistGradient|dual_coef_)(?P<dense>)",
-    re.DOTALL,
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -243,10 +234,7 @@ def _litserve(script: _Script) -> _Draft | None:
 
 def _two_pickles(models: Mapping[str, Path]) -> _Draft | None:
     pickles = {name: path for name, path in models.items() if is_pickle(path)}
-    signs: dict[str, set[str | None]] = {}
-    for name, path in pickles.items() if 1 < len(pickles) <= PICKLES_MAX else ():
-        with suppress(InvalidArgument):  # a damaged file is no part of a pair
-            signs[name] = {found.lastgroup for piece in pieces(path) for found in _IN_PICKLES.finditer(piece)}
+    signs = {name: signs_in(path) for name, path in pickles.items() if 1 < len(pickles) <= PICKLES_MAX}
     steps = [name for name in signs if "step" in signs[name]]
     estimators = [name for name in signs if signs[name] & {"model", "booster"}]
     if len(steps) != 1 or len(estimators) != 1 or steps == estimators:

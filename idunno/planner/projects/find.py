@@ -1,6 +1,6 @@
 # Finds what to serve in a path, and applies the deployer's options (decision 76).
 #
-# Rule 1: a path that a kind recognises keeps that kind and its files. Discovery only warns there.
+# Rule 1: a model.py, or a model that is packaged for a server, keeps its kind and its files.
 # Rule 2: elsewhere one app wins, or else one model. All else is refused, with a command for each.
 # Rule 3: the fetched files of a version are that version again.
 from __future__ import annotations
@@ -22,19 +22,21 @@ from idunno.base.ids import check_file_name
 from idunno.base.text import some_of
 from idunno.base.version import NODE_PYTHON
 from idunno.models import model_toml
+from idunno.models.configs import PRESETS
 from idunno.models.findings import Finding, Gain, Kind, Offer, Refusal, Remedy, findings_of, with_findings
 from idunno.models.hosted.web import WEB
-from idunno.models.kinds import FoundModel, find_model, kind
-from idunno.models.kinds.files import REQUIREMENTS, files_in, made_file, model_file
+from idunno.models.kinds import WITH_OWN_STEPS, FoundModel, find_model, kind
+from idunno.models.kinds.files import files_in, made_file, model_file
 from idunno.models.kinds.folders import ENTRY, whole
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.launch import Launch, Start
 from idunno.models.kinds.repositories import Choices
 from idunno.models.kinds.run_files import RunFiles
+from idunno.models.kinds.usage import is_model_file
 from idunno.models.known.credential_files import ENV_FILE, ENV_TEMPLATE
 from idunno.planner.compat import stored_findings
 from idunno.planner.packages import own_python
-from idunno.planner.packages.choosing import LISTS, Packages, cannot_install, packages_of
+from idunno.planner.packages.choosing import LISTS, Packages, packages_of
 from idunno.planner.packages.selection import DEVELOPMENT
 from idunno.planner.projects import apps, own_servers, saved_models, sending
 from idunno.planner.projects.apps import App
@@ -54,12 +56,25 @@ def find_project(path: Path, api: str, choices: Choices, options: ProjectOptions
     path.stat()  # first, so that a missing file is reported as missing
     options = replace(options, path=options.path or str(path))
     options.check(api, choices)
+    if preset := choices.options.get("image"):
+        others = replace(choices, options={name: one for name, one in choices.options.items() if name != "image"})
+        return _with_image(find_project(path, api, others, options), preset)
     if not (options.web or api or choices) and (exported := _exported(path)) is not None:
         return _finished(path, exported, RunFiles.in_folder(path).launch, options, is_discovered=False)
     try:
         return _in_folder(path, api, choices, options) if path.is_dir() else _of_file(path, api, choices, options)
     except RecursionError:
         raise InvalidArgument(f"{path} has code that is nested too deeply to be read: name it in {IGNORE}") from None
+
+
+def _with_image(found: FoundModel, preset: str) -> FoundModel:
+    """`--option image=...` is a line of model.toml, so the version's files say all."""
+    if preset not in PRESETS or found.run_files.toml.image:
+        raise InvalidArgument(f"--option image takes {', '.join(PRESETS)}, for a model whose .toml file has no image")
+    own = [file for file in found.files if file.name == model_toml.NAME]
+    texts = [(file.path.read_bytes() if file.path else file.content).decode("utf-8-sig") for file in own]
+    toml = made_file(model_toml.NAME, "".join([f'image = "{preset}"\n', *texts]).encode())
+    return replace(found, files=[*(file for file in found.files if file not in own), toml])
 
 
 def _in_folder(path: Path, api: str, choices: Choices, options: ProjectOptions) -> FoundModel:
@@ -92,25 +107,31 @@ def _chosen_in(folder: Folder, api: str, choices: Choices, options: ProjectOptio
             raise Refusal.offering(f"{error}; or serve its web app:", _offers(folder, likely, options)) from None
         found = _only_model(folder, error, api, choices, options)
         return _finished(path, found, Launch(), options, folder, is_discovered=True)
-    if likely and _could_not_load(folder, found):
+    if likely and _yields_to_app(folder, found):
         return _of_app(folder, likely, every, options)
     if found.runtime in saved_models.BARE:
         whole(path / _entry(found)["entry"])
     if not (likely or api) and found.runtime in saved_models.BARE:
-        found = replace(found, findings=list(_unserved_code(folder)))
+        _refuse_unserved_code(folder, found, options)
+        found = replace(found, findings=saved_models.unserved_servers(folder))
     elif not (likely or api) and _may_be_part_of_server(folder, found):
         found = replace(found, findings=[*found.findings, *saved_models.unserved_servers(folder)])
     found = _with_ignored(folder, found, likely, options)
     return _finished(path, found, Launch(), options, folder, is_discovered=False)
 
 
-def _unserved_code(folder: Folder) -> Iterator[Finding]:
-    """For a folder of which only the model file is served."""
-    yield from saved_models.unserved_servers(folder)
-    for app in saved_models.unusable_apps(folder):
-        yield msgspec.structs.replace(app, text=f"only the model file is served; {app}")
-    if draft := draft_advice(folder.root, folder.files):
-        yield Finding.plain(f"only the model file is served; {draft}")
+def _refuse_unserved_code(folder: Folder, found: FoundModel, options: ProjectOptions) -> None:
+    """For a folder of which only the model file would be served, without the code that calls it."""
+    causes = saved_models.unusable_apps(folder) or [Finding.plain(draft_advice(folder.root, folder.files))]
+    if causes[0].text and ENTRY not in folder.files:
+        model = next(
+            os.path.relpath(file.path, folder.root) for file in found.files if file.path and is_model_file(file.path)
+        )
+        alone = replace(options, path=os.path.join(options.path, model)).offer()
+        choice = Finding(Kind.OTHER, "", "Or serve the model file alone:", offers=(alone,))
+        raise Refusal(
+            f"{options.path} cannot be served as it is: {str(causes[0]).rstrip()}\n\n{choice}", *causes, choice
+        )
 
 
 def _apps(folder: Folder, options: ProjectOptions) -> list[App]:
@@ -236,17 +257,14 @@ def _offers(folder: Folder, candidates: Sequence[App], options: ProjectOptions) 
     return tuple(replace(options, web=str(app)).offer() for app in candidates[: saved_models.SHOWN_MAX])
 
 
-def _could_not_load(folder: Folder, found: FoundModel) -> bool:
-    """Whether it is certain that no release has served the folder as this model."""
-    if found.runtime == "python":
-        entry = _entry(found)["entry"]
-        return (
-            entry in folder.files
-            and "model.toml" not in folder.files
-            and saved_models.lacks_predict(folder.tree(entry))
-        )
-    is_listed = found.runtime in saved_models.BARE and kind(found.runtime).runs_code and REQUIREMENTS in folder.files
-    return is_listed and cannot_install(folder.files[REQUIREMENTS].read_bytes())
+def _yields_to_app(folder: Folder, found: FoundModel) -> bool:
+    """A model file lacks what its app does to each input (rule 2), and a module may be no model."""
+    if ENTRY in folder.files:
+        return False
+    if found.runtime != "python":
+        return found.runtime not in WITH_OWN_STEPS
+    entry = _entry(found)["entry"]
+    return entry in folder.files and "model.toml" not in folder.files and saved_models.lacks_predict(folder.tree(entry))
 
 
 class _Export(msgspec.Struct):

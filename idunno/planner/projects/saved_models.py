@@ -19,7 +19,7 @@ from idunno.models.kinds.contents import head
 from idunno.models.kinds.files import model_file, toml_files, unused_list_note
 from idunno.models.kinds.repositories import CONFIG, Choices
 from idunno.models.kinds.unknown import NoSingleModel
-from idunno.models.kinds.usage import EXPECT, is_model_file, used_files
+from idunno.models.kinds.usage import EXPECT, is_model_file, is_step, used_files
 from idunno.planner.projects import own_servers
 from idunno.planner.projects.drafts import draft_advice
 from idunno.planner.projects.folder import TESTS, TEXT_BYTES_MAX, Folder, joined, parents
@@ -74,8 +74,12 @@ def only_model(
 
 
 def _several_models(folder: Folder, models: list[str], draft: str, options: ProjectOptions) -> Refusal:
-    offers = tuple(replace(options, path=posixpath.join(options.path, one)).offer() for one in models[:SHOWN_MAX])
+    steps = [one for one in models if one in folder.files and is_step(folder.files[one])]
+    alone = [one for one in models if one not in steps] or models
+    offers = tuple(replace(options, path=posixpath.join(options.path, one)).offer() for one in alone[:SHOWN_MAX])
     how = "deploy one of these files, or chain them in a model.py"
+    if alone != models:
+        how = f"chain them in a model.py (`idunno docs scripts`). Only if the model does not need {some_of(steps)}:"
     text = f"{folder.root} has {len(models)} models, {some_of(models)}: {how}"
     finding = Finding(Kind.OTHER, "", text, Remedy(container=Gain.OWN_SERVER), offers=offers)
     return Refusal(f"{finding}\n\n{draft}".rstrip(), finding)

@@ -7,6 +7,9 @@ import pickle
 
 import pytest
 
+import idunno
+from idunno.base.errors import InvalidArgument
+from idunno.features.training.runner.find_model import written_model
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import find_model
 from tests.support.python_models import write
@@ -175,13 +178,30 @@ def ignored(tmp_path, files):
     ],
     ids=lambda files: next(iter(files)),
 )
-def test_each_kind_names_the_scaler_that_it_ignores(tmp_path, files):
+def test_a_bare_model_is_refused_beside_a_scaler_and_other_kinds_name_it(tmp_path, files):
     assert ignored(tmp_path, files) == set()
-    assert ignored(tmp_path, files | {"scaler.pkl": PICKLE}) == {"scaler.pkl"}
+    if find_model(tmp_path).runtime in ("python", "mlflow", "mlserver", "torchserve", "bentoml"):
+        assert ignored(tmp_path, {"scaler.pkl": PICKLE}) == {"scaler.pkl"}
+    else:
+        with pytest.raises(InvalidArgument, match=r"scaler\.pkl"):
+            ignored(tmp_path, {"scaler.pkl": PICKLE})
+
+
+@pytest.mark.parametrize(
+    "module", ["sklearn.preprocessing._label", "sklearn.feature_extraction.text", "keras.src.legacy.preprocessing.text"]
+)
+def test_a_step_is_known_by_its_content_also_after_a_training(tmp_path, module):
+    folder = write(tmp_path / "work", {"model.pkl": PICKLE, "parts/a.gz": gzip.compress(pickle.dumps(module))})
+    for refused in (lambda: idunno.load(folder), lambda: written_model("model", folder, tmp_path / "given")):
+        with pytest.raises(InvalidArgument, match=r"a\.gz"):
+            refused()
+    assert find_model(folder / "model.pkl").runtime == "sklearn"
+    write(folder, {"parts/a.gz": gzip.compress(pickle.dumps([module, "sklearn.svm"]))})  # another whole model
+    assert find_model(folder).runtime == written_model("model", folder, tmp_path / "given").runtime == "sklearn"
 
 
 def test_ignored_files_are_found_by_content_and_in_subfolders(tmp_path):
-    others = {"dv.bin": PICKLE, "a_vectorizer_with_a_long_name.gz": gzip.compress(PICKLE), "old/b.json": XGBOOST}
+    others = {"dv.bin": PICKLE, "a_dictionary_with_a_long_name.gz": gzip.compress(PICKLE), "old/b.json": XGBOOST}
     others |= {"old/model.pkl": PICKLE, "old/damaged.joblib": b"\x1f\x8b\x08\0"}
     assert ignored(tmp_path, {"model.pkl": PICKLE, "rows.csv": "x,y", "a.json": "{}", **others}) == set(others)
 

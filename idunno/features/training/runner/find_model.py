@@ -13,10 +13,11 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.columns import listed
-from idunno.models.kinds import FoundModel, find_model, kind
+from idunno.models.kinds import WITH_OWN_STEPS, FoundModel, find_model, kind
 from idunno.models.kinds.contents import is_misnamed
 from idunno.models.kinds.files import model_file
 from idunno.models.kinds.interface import ModelFile
+from idunno.models.kinds.usage import refuse_steps
 
 FOLDER: Final = "model"
 KIND: Final = "kind"
@@ -61,7 +62,11 @@ def written_model(model: str, work: Path, given: Path) -> FoundModel:
 
     best = [path for path in found if rank(path) == min(map(rank, found))]
     if len(best) == 1:
-        return found[best[0]]
+        if (one := found[best[0]]).runtime not in WITH_OWN_STEPS:
+            used = {file.path for file in one.files}
+            others = {path.name: path for path in written if path.is_file() and path not in used}
+            refuse_steps(best[0].name, others, "have the script write no other")
+        return one
     if best:
         raise InvalidArgument(
             f"{listed([str(path.relative_to(work)) for path in best])} could each be the model: write only one"

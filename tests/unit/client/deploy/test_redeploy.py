@@ -1,17 +1,20 @@
 """What a redeploy keeps of the serving version, and what printed commands repeat."""
 
+import pickle
 import shlex
 from functools import partial
 
 import pytest
 
 from idunno.base.errors import InvalidArgument
+from idunno.client.deploy.planning import check_keeps_kind
 from idunno.models.hosted.access import Access
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.containers import Container
 from idunno.models.kinds.launch import Entry, GivenOptions, Launch
 from idunno.models.kinds.repositories import Choices
 from idunno.planner.builds.redeploy import kept_options, with_foreign_code
+from idunno.planner.projects.find import find_project
 from idunno.planner.runs.options import ProjectOptions, ServingFlags
 from tests.containers.engine import write_files
 
@@ -44,6 +47,16 @@ def test_a_version_without_a_record_keeps_its_app_unless_the_project_starts_a_ne
     assert kept(old) == "--web admin:app --route /p"
     assert kept(old, files=["admin.py"]) == "--route /p"
     assert kept(old, "model.joblib") == ""
+
+
+def test_an_app_replaces_the_model_file_beside_it_only_on_request(project):
+    (project / "model.joblib").write_bytes(pickle.dumps("sklearn.svm"))
+    options = ProjectOptions(path=".")
+    found = find_project(project, "", Choices(), options)
+    with pytest.raises(InvalidArgument, match=r"--web main\.py"):
+        check_keeps_kind("sklearn", found, options)
+    check_keeps_kind("sklearn", found, ProjectOptions(path=".", web="main.py"))
+    check_keeps_kind("web", found, options)
 
 
 def test_a_container_keeps_what_still_applies(project):

@@ -17,7 +17,9 @@ from idunno.models.findings import Finding, Kind, Remedy, with_findings
 from idunno.models.kinds import FoundModel, find_model
 from idunno.models.kinds.folders import ENTRY, LFS_POINTER
 from idunno.models.kinds.launch import Launch, launch_in
+from idunno.models.kinds.repositories import Choices
 from idunno.planner.projects import sending
+from idunno.planner.projects.find import find_project
 from idunno.planner.runs.options import ProjectOptions
 from tests.unit.planner.projects.finding import PREDICT, Files, _in_a_project, contents, find, sent  # noqa: F401
 
@@ -25,6 +27,7 @@ TOY = "from fastapi import FastAPI\napp = FastAPI()\n"
 APP = TOY + "@app.post('/predict')\ndef predict(row: Row):\n    return model.predict(row)\n"
 FACTORY = "import flask\ndef create_app(name='a'):\n    made = flask.Flask(name)\n    return made\n"
 MODEL = pickle.dumps({"sklearn.linear_model": 1, "_sklearn_version": "1.3.2"})
+SCALER = pickle.dumps({"sklearn.preprocessing._data": 1})
 
 
 def launch(found: FoundModel) -> Launch:
@@ -38,8 +41,8 @@ def follow(message: object) -> list[FoundModel]:
     return [find({}, words[3], web=words[5] if "--web" in words else "") for words in commands]
 
 
-@pytest.mark.parametrize("model", [{"model.pkl": MODEL}, {"model.py": PREDICT}, {"model.py": "from a import predict"}])
-def test_a_recognised_folder_keeps_its_files_and_is_told_how_to_serve_its_app(model: Files) -> None:
+@pytest.mark.parametrize("model", [{"model.py": PREDICT}, {"model.py": "from a import predict"}])
+def test_a_model_py_keeps_its_files_and_is_told_how_to_serve_its_app(model: Files) -> None:
     found = find({**model, "app.py": APP, "train.csv": "a", ".env": "A=1", "tests/test_a.py": "", "id_rsa": ""})
     before = find_model(Path())
     assert (found.runtime, contents(found), found.machine_version) == (before.runtime, contents(before), 0)
@@ -49,9 +52,36 @@ def test_a_recognised_folder_keeps_its_files_and_is_told_how_to_serve_its_app(mo
     assert launch(find({}, route="/predict")) == Launch("app:app", "/predict")
 
 
+@pytest.mark.parametrize(
+    "other",
+    [
+        {"step.pkl": SCALER},
+        {"inference.py": "def model_fn(folder): ..."},
+        {"serve.py": "import flask\nif __name__ == '__main__':\n    made = flask.Flask('a')"},
+    ],
+)
+def test_a_model_file_is_refused_without_what_prepares_its_input(other: Files) -> None:
+    with pytest.raises(InvalidArgument) as refusal:
+        find({"model.pkl": MODEL, **other})
+    assert [[file.name for file in one.local] for one in follow(refusal.value)] == [["model.pkl"]]
+
+
+def test_the_fetched_files_of_a_bare_model_stay_that_model() -> None:
+    files = {"model.pkl": MODEL, "scaler.pkl": SCALER, "app.py": APP, ENTRY: '{"entry": "model.pkl", "api": ""}'}
+    assert find(files).runtime == "sklearn"
+
+
+def test_the_image_option_is_a_line_of_model_toml() -> None:
+    find({"model.py": PREDICT, "model.toml": '\ufeff[[inputs]]\nname = "x"'})
+    settings = find_project(Path(), "", Choices(options={"image": "0..1"}), ProjectOptions()).run_files.toml
+    assert (settings.image, settings.inputs[0].name, settings.machine_version) == ({"scale": 1 / 255}, "x", 12)
+    with pytest.raises(InvalidArgument, match="imagenet"):
+        find_project(Path(), "", Choices(options={"image": "resnet"}), ProjectOptions())
+
+
 def test_a_failure_ends_with_one_command_for_the_app_and_its_pins() -> None:
     error = with_findings(ModelFailed("no wheel"), Finding(Kind.FAILED_LOAD, "", "", Remedy(relax=True)))
-    explain_failure(error, find({"app.py": APP, "model.pkl": MODEL}), ProjectOptions(model="churn", path="."))
+    explain_failure(error, find({"app.py": APP, "model.py": PREDICT}), ProjectOptions(model="churn", path="."))
     assert str(error).endswith("\n  idunno deploy churn . --web app:app --relax")
 
 
@@ -63,7 +93,9 @@ def test_a_failure_ends_with_one_command_for_the_app_and_its_pins() -> None:
         ({"app.py": APP, "model.py": "def predict(ticker='A', days=7): ..."}, "app:app"),
         ({"app.py": APP, "model.py": "print 'trained'"}, "app:app"),
         ({"app.py": APP, "a.pkl": MODEL, "b.pkl": MODEL}, "app:app"),
-        ({"app.py": APP, "model.pkl": MODEL, "requirements.txt": "sklearn"}, "app:app"),
+        ({"app.py": APP, "model.pkl": MODEL}, "app:app"),
+        ({"app.py": APP, "model.pkl": MODEL, "scaler.pkl": SCALER}, "app:app"),
+        ({"app.py": APP, "xgb.json": '{"learner":{},"version":[3,0,1]}', "model.toml": "threads = 1"}, "app:app"),
         ({"model.py": APP}, "model:app"),
         ({"app.py": "from app import create_app\napp = create_app()", "app/__init__.py": FACTORY}, "app.py:app"),
         (
