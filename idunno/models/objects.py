@@ -36,6 +36,7 @@ class SavedObject(msgspec.Struct, frozen=True):
     transform_output: str = "default"  # as in `sklearn.set_config`
     python: str = ""
     code: tuple[str, ...] = ()  # the functions that the pickle holds as bytecode of that Python
+    has_gaps: bool = False  # the example has missing numbers, which a sparse matrix would leave out
 
 
 class _Code(msgspec.Struct):

@@ -16,7 +16,7 @@ from typing import Any
 import onnxruntime as ort
 from msgspec.structs import replace
 
-from idunno.base.errors import ModelFailed
+from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.inputs.tensors.feeds import Group
 from idunno.models import model_toml
 from idunno.models.batching import Mode, Reason
@@ -124,8 +124,13 @@ class OnnxModel(SelfDescribing):
         return replace(stored, task=task, source=self._setup.source) if task else stored
 
     def describe(self) -> Signature:
-        """Raises InvalidArgument if model.toml contradicts the model."""
+        """Raises InvalidArgument if model.toml contradicts the model, or must settle a doubt."""
         declared, unknown_axes = self._declared()
+        if unsure := declared.sources.get("missing"):
+            raise InvalidArgument(
+                f"{unsure}, so it is not known which stands for a missing string: name that in the model's .toml "
+                'file, as in `missing = "nan"`, or write `missing = ""` if none does'
+            )
         signature = self._checked(declared, unknown_axes) if self._setup.prove else synthetic.after_crash(declared)
         if not declared.batching.is_decided:
             signature = self._with_other_axes(signature, declared)

@@ -1,7 +1,7 @@
 # Recognises a folder that Spark ML has saved, also inside an MLflow model.
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
@@ -11,7 +11,6 @@ from idunno.models.columns import listed
 from idunno.models.kinds.contents import head, yaml_value
 from idunno.models.kinds.files import FILES_MAX, model_file, toml_files
 from idunno.models.kinds.interface import Found, Kind
-from idunno.models.parts import Parts
 from idunno.runtimes.sparkml.folder import Folder, Stage, parts
 
 TABLES: Final = ("data", "treesMetadata")
@@ -27,7 +26,8 @@ def find(path: Path, api: str) -> Found | None:
         raise InvalidArgument(f"{path} has {len(paths):,} part files: save a pipeline with fewer stages")
     files = [model_file(one, one.relative_to(root).as_posix()) for one in paths]
     files += toml_files(path / model_toml.NAME)
-    return Found(files, notes=list(_notes(folder.stages, model_toml.of_folder(path))))
+    _check_types(folder.stages, path)
+    return Found(files)
 
 
 def _root(path: Path) -> Path | None:
@@ -36,16 +36,19 @@ def _root(path: Path) -> Path | None:
     return path if parts(path / "metadata") else None
 
 
-def _notes(stages: Sequence[Stage], settings: Parts) -> Iterator[str]:
-    declared, unsure = {*settings.integers, *(one.name for one in settings.inputs if one.type)}, []
+def _check_types(stages: Sequence[Stage], path: Path) -> None:
+    """Raises InvalidArgument if an imputed mean depends on a type that is not known."""
+    settings = model_toml.of_folder(path)
+    declared, unsure = {one.name for one in settings.inputs if one.type}, []
     for stage in stages:
         if stage.kind == "ImputerModel" and stage.params.get("strategy") == "mean":
             unsure += [name for name in stage.inputs() if name not in declared]
         declared.update(stage.outputs())
-    if unsure:
-        yield (
-            f"a missing value of {listed(unsure)} becomes the mean. In an integer column Spark drops its fraction, and "
-            f'the folder has no types: name such columns in {model_toml.NAME}, as in integers = ["{unsure[0][:40]}"]'
+    if unsure and not settings.lists_integers:
+        raise InvalidArgument(
+            f"a missing value of {listed(unsure)} becomes the mean, whose fraction Spark drops in an integer column, "
+            f"and the folder has no types: list such columns in {path / model_toml.NAME}, as in "
+            f'`integers = ["{unsure[0][:40]}"]`, or write `integers = []` there'
         )
 
 

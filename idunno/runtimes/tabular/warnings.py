@@ -1,6 +1,6 @@
-"""Warnings at deploy about boosters that may have to be called in a way that no file records.
+"""Refuses, or warns of, a new booster that may have to be called in a way that no file records.
 
-They rest on guesses, so they never change how a model is called (decision 46).
+Neither changes how a model is called, because both rest on signs, not on proof (decision 46).
 """
 
 from __future__ import annotations
@@ -12,11 +12,12 @@ from typing import Any, Final
 
 import numpy as np
 
+from idunno.base.errors import ModelFailed
 from idunno.models.kinds.usage import EXPECT
 from idunno.models.parts import Parts
 from idunno.runtimes.common.tables import has_only_raw_scores
 from idunno.runtimes.tabular.boosters import XGBoost
-from idunno.runtimes.tabular.walk import Walk, split_last
+from idunno.runtimes.tabular.walk import Walk, split_last, steps_of
 
 _WHERE: Final = "the .toml file beside the saved model (`idunno docs table-models`)"
 ROUNDS_READ: Final = 30
@@ -27,15 +28,20 @@ _BESIDE_ONE: Final = np.array([2.00001, 2.000001, -0.00001, -0.000001])
 """Where XGBoost's tree methods split a column that has only ones and missing values."""
 
 
+def refuse_sparse(model: Any, walk: Walk) -> None:
+    """For a model whose model.toml has no number as `missing`. Raises ModelFailed."""
+    saved, has_named_steps = walk.saved, walk.names and id(steps_of(model)[0]) not in walk.boosters
+    if walk.has_sparse or has_named_steps or (saved is not None and (saved.container == "scipy" or saved.has_gaps)):
+        return  # it gets a sparse matrix, or was not trained on one
+    if any(_looks_sparse(one) for one in walk.boosters.values() if isinstance(one, XGBoost)):
+        how = f"Add the line `missing = 0` to {_WHERE}, or `missing = nan` if it was trained on a dense table"
+        if saved is not None:
+            how = "Give `example=scipy.sparse.csr_matrix(X)`, or if it was trained on a dense table, rows with NaN"
+        raise ModelFailed(f"its trees show that XGBoost was trained on a sparse matrix, where 0 is missing. {how}")
+
+
 def warnings_of(model: Any, walk: Walk, settings: Parts) -> Iterator[str]:
     """`walk` has the settings applied."""
-    gets_sparse = walk.has_sparse or (walk.saved is not None and walk.saved.container == "scipy")
-    xgboosts = [one for one in walk.boosters.values() if isinstance(one, XGBoost)]
-    if settings.missing_number is None and not gets_sparse and any(map(_looks_sparse, xgboosts)):
-        yield (
-            "the trees suggest that XGBoost was trained on a sparse matrix, where 0 is a missing value. If so, its "
-            f"outputs are wrong without missing = 0 in {_WHERE}; if not, set missing = nan; {EXPECT}"
-        )
     last = split_last(model)[1]
     objective = walk.boosters[id(last)].objective if id(last) in walk.boosters else ""
     if not settings.offset and any(word in objective.lower() for word in _WITH_EXPOSURE):

@@ -45,6 +45,13 @@ def select(repository: Repository, choices: Choices) -> Selection | None:
     settings = {"compute_type": choices.quantize or "float32", "language": choices.options.get("language", "")}
     if is_converted:
         return Selection(_converted_files(repository), settings, REQUIREMENTS)
+    if (
+        language := config_of(repository, "generation_config.json").get("language")
+    ) and "language" not in choices.options:
+        raise InvalidArgument(
+            f"{repository.name} is made for the language {str(language)[:40]!r}: add `--option language=CODE` with its "
+            "code, such as de, or `--option language=` to detect that of each recording"
+        )
     return _to_convert(repository, config, settings)
 
 
@@ -74,16 +81,10 @@ def _to_convert(repository: Repository, config: dict[str, Any], settings: dict[s
             f"{name} has no {missing[0][:80]}: load the model and its tokenizer with transformers, write both to a "
             "folder with save_pretrained, and deploy that"
         )
-    notes = []
-    if (language := config_of(repository, "generation_config.json").get("language")) and not settings["language"]:
-        notes.append(
-            f"{name} is made for the language {str(language)[:40]!r}, but each recording's language will be detected: "
-            "set it with --option language=CODE"
-        )
     files = ["config.json", *(one for one in ["generation_config.json"] if one in sizes), *weights, *tokenizer]
     why = "converting it to CTranslate2's format"
     conversion = Conversion("idunno.runtimes.whisper.convert:convert", REQUIREMENTS, files, why)
-    return Selection(files, settings, REQUIREMENTS, notes, conversion)
+    return Selection(files, settings, REQUIREMENTS, conversion=conversion)
 
 
 KIND: Final = Kind("whisper", lambda path, api: None, "idunno.runtimes.whisper.load:load", select=select)

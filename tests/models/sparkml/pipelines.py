@@ -132,6 +132,7 @@ def cases() -> dict[str, Case]:
             ],
             classes,
             new,
+            toml="integers = []",
         ),
         "multinomial_of_two": Case(
             [assemble(), c.LogisticRegression(labelCol="two", family="multinomial", threshold=0.9, **few)], classes

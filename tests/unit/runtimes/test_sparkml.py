@@ -137,8 +137,9 @@ def test_decimals_are_numbers_also_beside_text(serve, saved):
 
 def test_the_mean_of_an_integer_column_loses_its_fraction_once_it_is_declared(serve, saved):
     imputer = feature("ImputerModel", "age", "age", {"age": [29.7]}, missingValue="NaN", strategy="mean")
-    plain, declared = saved(imputer), saved(imputer, toml='integers = ["age"]')
-    assert 'integers = ["age"]' in find_model(plain).notes[0]
+    with pytest.raises(InvalidArgument, match=r'integers = \["age"\]'):
+        find_model(saved(imputer))
+    plain, declared = saved(imputer, toml="integers = []"), saved(imputer, toml='integers = ["age"]')
     assert not find_model(declared).notes
     assert (serve(plain)([{"age": None}]), serve(declared)([{"age": None}])) == ([29.7], [29.0])
     with pytest.raises(ValueError, match="integers names years"):

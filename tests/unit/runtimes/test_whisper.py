@@ -125,8 +125,10 @@ def test_a_fine_tuned_model_may_have_shards_a_language_and_no_tokenizer_json():
     index = {"model.safetensors.index.json": '{"weight_map": {"a": "1.safetensors", "b": "1.safetensors"}}'}
     files = index | dict.fromkeys(("1.safetensors", "vocab.json", "merges.txt", "added_tokens.json"), "")
     files |= {"config.json": ORIGINAL["config.json"], "generation_config.json": '{"language": "hindi"}'}
-    assert sorted(selected(files).files) == sorted(files)
-    assert "--option language=CODE" in selected(files).notes[0]
+    with pytest.raises(InvalidArgument, match="--option language="):
+        selected(files)
+    for language in ("hi", ""):
+        assert sorted(selected(files, options={"language": language}).files) == sorted(files)
 
 
 @pytest.mark.parametrize(

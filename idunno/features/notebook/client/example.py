@@ -95,6 +95,12 @@ def _polars_column(name: str, dtype: Any) -> ExampleColumn:
     return ExampleColumn(name, type_, base if type_ else "")
 
 
+def has_gaps(example: Any) -> bool:
+    """Whether one of its first rows has NaN."""
+    cells = np.asarray(dense(rows_of(example, range(HEAD_ROWS))), object)
+    return any(isinstance(cell, float | np.floating) and cell != cell for cell in cells.flat)
+
+
 class ExampleCells:
     """Recognises copies of the example's first rows, and of its columns."""
 

@@ -16,7 +16,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.text import one_line, some_of
 from idunno.base.toml_writer import toml_value
 from idunno.features.notebook.client import pickling
-from idunno.features.notebook.client.example import ExampleCells, dense, describe, rows_of
+from idunno.features.notebook.client.example import ExampleCells, dense, describe, has_gaps, rows_of
 from idunno.features.notebook.client.levels import with_levels
 from idunno.features.notebook.client.packages import Packages
 from idunno.models import model_toml, objects, requirements
@@ -66,6 +66,7 @@ class FittedObject:
         saved = msgspec.structs.replace(
             self._saved, columns=columns, transform_output=output, python=objects.PYTHON, code=tuple(code)
         )
+        saved = msgspec.structs.replace(saved, has_gaps=has_gaps(self.example))
         # XGBoost takes what a sparse matrix leaves out for missing, and not for 0.
         if hasattr(self.example, "tocsr") and (code or any(name.startswith("xgboost") for name in contents.modules)):
             saved = msgspec.structs.replace(saved, container="scipy")

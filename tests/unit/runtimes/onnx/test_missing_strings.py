@@ -10,7 +10,6 @@ import pytest
 from onnx import TensorProto, helper
 
 from idunno.base.errors import InvalidArgument
-from idunno.client.serving.signatures import deploy_notices
 from idunno.inputs.common.rows import Bad, Budget, Chunk, Table
 from idunno.inputs.formats import open_source
 from idunno.runner.interface.model import Model
@@ -46,10 +45,11 @@ def test_model_toml_names_a_missing_value_for_one_input_or_for_all(tmp_path: Pat
     assert [port.missing for port in model.signature.inputs] == ["?", "none"]
 
 
-def test_where_two_categories_may_be_a_missing_value_the_user_is_told(tmp_path: Path) -> None:
-    signature = encoder(tmp_path, port=["", "S", "nan"]).signature
-    assert signature.inputs[0].missing is None
-    assert any("port knows the categories '', 'nan'" in line for line in deploy_notices("m", signature))
+def test_where_two_categories_may_be_a_missing_value_the_owner_must_choose(tmp_path: Path) -> None:
+    with pytest.raises(InvalidArgument, match='missing = "nan"'):
+        encoder(tmp_path, port=["", "S", "nan"])
+    (tmp_path / "model.toml").write_text('missing = ""')
+    assert codes(encoder(tmp_path, port=["", "S", "nan"]), Chunk([0], [None])) == [[1, 0, 0]]
 
 
 @pytest.mark.parametrize("words", [["1", "2", ""], ["1.0", "2.0", "nan"]])

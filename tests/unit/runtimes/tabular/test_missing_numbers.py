@@ -8,8 +8,11 @@ import numpy as np
 import pytest
 
 import idunno
-from idunno.base.errors import InvalidArgument
+from idunno.base.errors import InvalidArgument, ModelFailed
+from idunno.features.notebook.client.fitted import FittedObject
 from idunno.models import model_toml
+from idunno.models.kinds.folders import ENTRY
+from idunno.runner.load import load_model
 from tests.support.python_models import write
 
 _random = np.random.default_rng(0)
@@ -41,6 +44,10 @@ def load(folder, model, toml="", form="pickle"):
     return idunno.load(folder / ("m.pkl" if form == "pickle" else "m.json"))
 
 
+def refused():
+    return pytest.raises(ModelFailed, match="`missing = 0`")
+
+
 @pytest.mark.parametrize("accelerate", ["true", "false"])
 @pytest.mark.parametrize(("form", "missing"), [("pickle", 0), ("file", 0), ("booster", 0), ("file", -999.9)])
 @pytest.mark.sampled
@@ -62,18 +69,17 @@ def test_in_an_ensemble_only_xgboost_takes_zero_for_missing(tmp_path):
     from sklearn.linear_model import Ridge
 
     model = VotingRegressor([("trees", fitted(FLAGS)), ("line", Ridge())]).fit(sparse(FLAGS), TARGET)
-    assert load(tmp_path, model).signature.warnings
+    with refused():
+        load(tmp_path, model)
     assert load(tmp_path, model, "missing = 0").predict(FLAGS) == pytest.approx(model.predict(sparse(FLAGS)))
 
 
 @pytest.mark.parametrize("method", ["hist", "exact"])
 @pytest.mark.parametrize("table", TABLES)
 @pytest.mark.sampled
-def test_only_sparse_training_gets_a_warning(tmp_path, caplog, table, method):
-    (warning,) = load(tmp_path, fitted(sparse(TABLES[table]), tree_method=method), form="file").signature.warnings
-    assert "missing = 0" in warning
-    assert "--expect" in warning
-    assert warning in caplog.text
+def test_only_sparse_training_is_refused(tmp_path, table, method):
+    with refused():
+        load(tmp_path, fitted(sparse(TABLES[table]), tree_method=method), form="file")
     assert not load(tmp_path, fitted(TABLES[table], tree_method=method), form="file").signature.warnings
 
 
@@ -82,13 +88,14 @@ def test_only_sparse_training_gets_a_warning(tmp_path, caplog, table, method):
 def test_some_missing_values_are_not_taken_for_a_sparse_matrix(tmp_path, table):
     random = np.random.default_rng(1)
     rows = np.column_stack([TABLES[table], random.normal(TARGET, 2), random.random(len(TARGET))])
-    assert load(tmp_path, fitted(sparse(rows)), "accelerate = false").signature.warnings
+    with refused():
+        load(tmp_path, fitted(sparse(rows)), "accelerate = false")
     rows[random.random(rows.shape) < 0.1] = np.nan
     assert not load(tmp_path, fitted(rows), "accelerate = false").signature.warnings
 
 
 @pytest.mark.slow
-def test_a_setting_or_an_encoder_in_the_model_ends_the_warning(tmp_path):
+def test_a_setting_or_an_encoder_in_the_model_ends_the_refusal(tmp_path):
     from sklearn.pipeline import make_pipeline
     from sklearn.preprocessing import KBinsDiscretizer, OneHotEncoder
 
@@ -98,10 +105,28 @@ def test_a_setting_or_an_encoder_in_the_model_ends_the_warning(tmp_path):
         assert not load(tmp_path, make_pipeline(encoder, model).fit(FLAGS, TARGET)).signature.warnings
 
 
+def test_a_stored_version_loads_without_the_setting(tmp_path):
+    model = fitted(sparse(FLAGS))
+    stored = load(tmp_path, model, "missing = nan\naccelerate = false").signature
+    write(tmp_path, {ENTRY: '{"entry": "m.pkl", "api": ""}'})
+    assert load_model("sklearn", str(tmp_path), 1, stored).signature.inputs == stored.inputs
+
+
+def test_the_example_of_an_object_says_how_it_was_trained(tmp_path):
+    def deployed(example):
+        FittedObject(fitted(sparse(FLAGS)), example, "", {}).save(tmp_path)
+        return idunno.load(tmp_path)
+
+    with pytest.raises(ModelFailed, match="csr_matrix"):
+        deployed(FLAGS)
+    deployed(np.where(FLAGS, 1, np.nan))
+    assert deployed(sparse(FLAGS)).predict(FLAGS) == pytest.approx(fitted(sparse(FLAGS)).predict(sparse(FLAGS)))
+
+
 def test_a_sparse_input_is_taken_only_if_zero_is_missing(tmp_path):
     model = fitted(rows := sparse(FLAGS))
     with pytest.raises(InvalidArgument, match="missing = 0"):
-        load(tmp_path, model).predict(rows)
+        load(tmp_path, model, "missing = nan").predict(rows)
     loaded = load(tmp_path, model, "missing = 0")
     assert loaded.predict(rows.tocoo()) == pytest.approx(model.predict(rows))
     with pytest.raises(InvalidArgument, match="cells"):
