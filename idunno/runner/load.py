@@ -34,7 +34,7 @@ from idunno.runner.interface.causes import report_cause, report_exception
 from idunno.runner.interface.model import Model, SelfDescribing
 from idunno.runner.interface.tracebacks import print_traceback
 from idunno.runner.patching import hooks
-from idunno.runner.signatures.example import example_of, with_example
+from idunno.runner.signatures.example import example_of, with_example, with_names
 from idunno.runner.signatures.inferred import infer_signature
 from idunno.runner.signatures.releases import ReleaseWatch, refuse_pickles
 
@@ -142,7 +142,7 @@ def _load(
         signature = (
             infer_signature(model_kind.name, model, setup) if isinstance(model, PredictorModel) else model.describe()
         )
-        signature = replace(signature, in_place=in_place)
+        signature = with_names(replace(signature, in_place=in_place), path)
         if model_kind.name == WEB:
             signature = replace(
                 signature, timeout_s=app_timeout_s(signature.timeout_s, {*os.environ, *setup.variables})
