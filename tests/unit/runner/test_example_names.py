@@ -47,6 +47,7 @@ def test_an_example_without_names_gives_none(tmp_path, name, content):
 @pytest.mark.filterwarnings("ignore:X has feature names")
 @pytest.mark.parametrize("is_object", [True, False])
 @pytest.mark.parametrize("has_text", [True, False])
+@pytest.mark.slow
 def test_a_model_that_was_fitted_on_an_array(tmp_path, is_object, has_text):
     from sklearn.compose import make_column_transformer
     from sklearn.linear_model import Ridge

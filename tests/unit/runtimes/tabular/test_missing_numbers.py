@@ -107,11 +107,12 @@ def test_a_setting_or_an_encoder_in_the_model_ends_the_refusal(tmp_path):
 
 def test_a_stored_version_loads_without_the_setting(tmp_path):
     model = fitted(sparse(FLAGS))
-    stored = load(tmp_path, model, "missing = nan\naccelerate = false").signature
-    write(tmp_path, {ENTRY: '{"entry": "m.pkl", "api": ""}'})
-    assert load_model("sklearn", str(tmp_path), 1, stored).signature.inputs == stored.inputs
+    stored = load(tmp_path, model, "missing = nan\naccelerate = false", "file").signature
+    write(tmp_path, {ENTRY: '{"entry": "m.json", "api": ""}'})
+    assert load_model("xgboost", str(tmp_path), 1, stored).signature.inputs == stored.inputs
 
 
+@pytest.mark.slow
 def test_the_example_of_an_object_says_how_it_was_trained(tmp_path):
     def deployed(example):
         FittedObject(fitted(sparse(FLAGS)), example, "", {}).save(tmp_path)
