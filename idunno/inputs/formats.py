@@ -321,7 +321,11 @@ def _open_delimited(source: _Input, file: IO[bytes]) -> Reader:
 
 def _open_sheet(source: _Input) -> Reader:
     if source.signature.inputs[0].type == JSON:
-        sheet = Sheet(source.file, lambda head: infer_columns(head, source.want, source.signature))
+        sheet = Sheet(
+            source.file,
+            lambda head: infer_columns(head, source.want, source.signature),
+            is_first=source.want.is_literal,
+        )
         return _typed(source, sheet, sheet.want.names, {})
     with _hint_images(source.signature):
         return Sheet(source.file, lambda head: source.want)

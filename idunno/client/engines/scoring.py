@@ -28,7 +28,7 @@ from idunno.formats.values import count_of
 from idunno.inputs.common.column_matching import column_spec, find_column, fold_name, is_text_name, match_columns
 from idunno.inputs.common.fields import as_spelled_in
 from idunno.models.columns import listed
-from idunno.models.signature import COMPILED, IMAGE, declared_columns, takes_files
+from idunno.models.signature import COMPILED, IMAGE, declared_columns, takes_files, takes_frame
 
 PIECE_S: Final = 1.0
 FIRST_ROWS: Final = 16
@@ -94,7 +94,7 @@ class Scoring:
         """The scores of consecutive parts of `data`."""
         table = table_of(data)
         if table is not None and takes_arrow(table, self._plan.signature, self._plan.sent):
-            data = table.to_arrow() or data  # once, and not for each request
+            data = table.to_arrow(with_index=takes_frame(self._plan.signature)) or data  # once for all requests
         step = len(data) if self._plan.per_partition else BLOCK_ROWS
         starts = range(0, len(data), step)
 

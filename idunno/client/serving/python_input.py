@@ -35,7 +35,17 @@ from idunno.formats.archive_names import NUMBERED
 from idunno.formats.detection import HEAD_BYTES, kind_of_bytes, kind_of_name
 from idunno.models.columns import by_position
 from idunno.models.options import NO_OPTIONS, Options
-from idunno.models.signature import IMAGE, TOKENS, Signature, row_size, takes_files, takes_media, takes_raw, takes_text
+from idunno.models.signature import (
+    IMAGE,
+    TOKENS,
+    Signature,
+    row_size,
+    takes_files,
+    takes_frame,
+    takes_media,
+    takes_raw,
+    takes_text,
+)
 
 ITEMS_MAX: Final = 1_000_000
 """The most that a generator may give. Image archives have the same limit."""
@@ -224,7 +234,7 @@ def _pack_table(table: MemoryTable, signature: Signature | None, chosen: Options
         is_small = len(table.columns) * len(table.columns[0]) <= JSON_CELLS_MAX
         needs_types = signature.training is not None and table.loses_precision(signature.training.precision)
         needs_arrow = needs_names or needs_types or for_text or not is_small or _needs_order(signature)
-        if needs_arrow and (arrow := table.to_arrow()) is not None:
+        if needs_arrow and (arrow := table.to_arrow(with_index=takes_frame(signature))) is not None:
             return packed(lambda file: write_arrow(file, arrow)), "arrow"
     return packed(lambda file: table.write(file, for_text=for_text)), "jsonl"
 

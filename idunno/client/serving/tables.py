@@ -69,15 +69,19 @@ class MemoryTable:
         columns = [*map(self.frame.column, kept), *(column.combine_chunks() for column in outputs.columns)]
         return type(self.frame).from_arrays(columns, schema=pa.schema(fields))
 
-    def to_arrow(self) -> pa.Table | None:
-        """The table without its index; None if Arrow cannot hold each column as it is."""
+    def to_arrow(self, *, with_index: bool = False) -> pa.Table | None:
+        """None if Arrow cannot hold each column as it is. `with_index`: with that of pandas, unless
+        it is integers without a name."""
         import pyarrow as pa
 
         frame = self.frame
         try:
             if isinstance(self, _Pandas):
                 table = pa.Table.from_pandas(frame.set_axis(self.names, axis=1), preserve_index=False, nthreads=1)
-                return table if all(map(_is_faithful, self.columns, table.schema.types, strict=True)) else None
+                if not all(map(_is_faithful, self.columns, table.schema.types, strict=True)):
+                    return None
+                is_plain = frame.index.names == [None] and frame.index.dtype.kind == "i"
+                return table if is_plain or not with_index else _with_index(table, frame.index)
             if isinstance(self, _Polars):  # it would export the addresses of objects
                 return None if any(str(kind) == "Object" for kind in frame.dtypes) else frame.to_arrow()
             return pa.table(self.columns, names=self.names)
@@ -228,6 +232,18 @@ def partition_of(data: Any) -> MemoryTable:
         f"a predictor takes one partition (of pandas, Polars or Arrow, or a dict of arrays), not {library}'s "
         f"{type(data).__name__}: pass it to map_partitions, map_batches or mapInArrow; see `idunno docs spark-dask-ray`"
     )
+
+
+def _with_index(table: pa.Table, index: Any) -> pa.Table:
+    """Its columns have the field names of an unnamed index, which no release gives to a model."""
+    import pyarrow as pa
+
+    levels = pa.Table.from_pandas(index.to_frame()[[]].rename_axis([None] * index.nlevels), preserve_index=True)
+    described, own = levels.schema.pandas_metadata, table.schema.pandas_metadata
+    columns = [one | {"name": name} for one, name in zip(described["columns"], index.names, strict=True)]
+    own |= {"columns": own["columns"] + columns, "index_columns": levels.column_names}
+    names = table.column_names + levels.column_names
+    return pa.table(table.columns + levels.columns, names, metadata={"pandas": json.dumps(own)})
 
 
 def _is_faithful(column: Any, kind: Any) -> bool:

@@ -19,7 +19,7 @@ from idunno.inputs.common.column_matching import bare_name
 from idunno.inputs.common.decompression import DOCUMENT_BYTES_MAX, read_all
 from idunno.inputs.common.rows import ROWS_MAX, Array, Budget, Chunk, Reader
 from idunno.inputs.common.shapes import fitted, is_one_row
-from idunno.inputs.tables.objects import Objects
+from idunno.inputs.tables.objects import Objects, TableRow
 from idunno.models.columns import listed
 from idunno.models.plans import Index, Plan
 from idunno.models.signature import IMAGE, Signature, TensorSpec
@@ -65,7 +65,10 @@ class Arrays(Reader):
                     "send the images themselves"
                 )
             if array.dtype.kind in "iu" and spec.type.startswith("float") and spec.meaning == IMAGE:
-                self.note = "the array's integers were given to the model as they are, not divided by 255"
+                raise InvalidArgument(
+                    f"the array has integers, the model's input is {spec}: arrays are not preprocessed, so send the "
+                    "images themselves, or floats in the range that the model expects"
+                )
         lengths = _lengths(arrays)
         if len(set(lengths.values())) > 1:
             raise InvalidArgument(f"the arrays have different numbers of rows: {lengths}")
@@ -74,7 +77,7 @@ class Arrays(Reader):
             raise InvalidArgument(f"the array has {self._count} rows: 1 to {ROWS_MAX} are read")
         names = next(iter(arrays.values())).dtype.names
         if names is not None:
-            self._objects = Objects(_records(next(iter(arrays.values()))[:1]), signature)
+            self._objects = Objects(list(map(TableRow, _records(next(iter(arrays.values()))[:1]))), signature)
             self.note = self._objects.note
             fields = next(iter(arrays.values())).dtype
             kinds = [fields[name].base for name in self._objects.keys if name in names]

@@ -36,7 +36,8 @@ class StoredIndex:
         if want.keep_all:
             self.kept = [(sys.maxsize, one) for one in self.hidden if want.keeps_index or not one.startswith(INDEX)]
         # Integers without a name are only what filtering or joining has left of the row numbers.
-        is_leftover = stored == [f"{INDEX}0__"] and "int" in str(schema.field(stored[0]).type)
+        unnamed = [one.get("field_name") for one in self._pandas.get("columns", ()) if one.get("name") is None]
+        is_leftover = len(stored) == 1 and stored[0] in unnamed and "int" in str(schema.field(stored[0]).type)
         self._is_restored = takes_frame(signature) and want.is_literal and not named and not is_leftover
         self.restored = stored if self._is_restored else []
         """The columns that `of` needs."""

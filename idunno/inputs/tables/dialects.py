@@ -19,9 +19,9 @@ from idunno.inputs.tables.escapes import Escapes, doubled, with_literal_backslas
 from idunno.inputs.tables.layout import (
     SAMPLE_ROWS,
     Layout,
+    below_comments,
     detect_layout,
     is_blank,
-    is_comment,
     text_header_index,
     with_full_rows,
 )
@@ -116,10 +116,10 @@ def detect_any_table(lines: Sequence[str], *, at_eof: bool, is_one_column: bool 
 def _table_share(sample: _Sample) -> float:
     """The share of the records that the separator divides as it does the header. A first line
     without it is the name of the only column, unless it is plainly a title."""
-    records = [record for record in sample.records if not is_comment(record)] or sample.records
-    filled = [record for record in records if not is_blank(record)]
     _, width = _regularity(_padded(sample).records)
-    if len(filled) > 1 and len(filled[0]) == 1 and not is_blank(records[records.index(filled[0]) + 1]):
+    records = sample.records[below_comments(sample.records, width) :]
+    filled = [record for record in records if not is_blank(record)]
+    if len(filled) > 1 and len(filled[0]) == 1 and not is_blank(records[1]):
         has_numbers = [any(map(is_number, record)) for record in filled[1:SAMPLE_ROWS]]
         if not any(has_numbers) or (has_numbers[0] and width < 3):
             return 0.0
@@ -128,7 +128,7 @@ def _table_share(sample: _Sample) -> float:
 
 def _has_number_column(records: Sequence[Sequence[str]]) -> bool:
     """Whether blanks divide the lines evenly, and set numbers apart. Texts have blanks too."""
-    top, *rows = [record for record in records if not is_blank(record) and not is_comment(record)] or [()]
+    top, *rows = [record for record in records[below_comments(records, 0) :] if not is_blank(record)] or [()]
     rows = rows or [top]
     if len(top) < 2 or {len(row) for row in rows} not in ({len(top)}, {len(top) + 1}):
         return False
@@ -209,8 +209,8 @@ def _line_by_line(lines: Sequence[str], sample: _Sample, want: ColumnSpec) -> _S
         return sample
     if spans and not sample.errors and (named or not stray_quotes):
         raise InvalidArgument(
-            "quotation marks open in one line and close in another, so a string may be one line or several: write a "
-            "CSV file whose first line is text, or use .jsonl"
+            "quotation marks open in one line and close in another, so a string may be one line or several: save the "
+            "strings with a CSV writer, in a column named text, or as .jsonl"
         )
     per_line = _parse_per_line(lines, replace(sample.dialect, quotes=True, per_line=True))
     quoted = [line for line in lines if line.startswith('"')]
@@ -358,7 +358,7 @@ def _with_note(layout: Layout, note: str) -> Layout:
 def _regularity(records: Sequence[Sequence[str]]) -> tuple[float, int]:
     """A sort key: the share of records with the most common cell count, and that count."""
     counts = [len(record) for record in records if not is_blank(record)]
-    usual = max(set(counts), key=counts.count, default=0)
+    usual = max(sorted(set(counts), reverse=True), key=counts.count, default=0)
     return (counts.count(usual) / len(counts) if usual > 1 else 0.0), usual
 
 

@@ -217,25 +217,33 @@ def given_header(records: Sequence[Record], width: int, names: Sequence[str]) ->
 
 
 def find_any_header(records: Sequence[Record], width: int) -> tuple[int, list[str] | None]:
-    """The header's index and names, for a model that does not say which columns hold numbers. It is
-    above the first row with a number, and has none itself."""
-    top = records[:TITLES_MAX]
-    filled = [
-        i
-        for i, record in enumerate(top)
-        if len(record) in (width, width - 1) and 2 * sum(not is_empty(cell) for cell in record) > width
-    ]
-    start = next((i for i in filled if any(map(is_number, top[i]))), None)
-    if start is not None and start == filled[0] and _names_with_numbers(top[start], records[start + 1 :]):
-        return start, names_of(top[start])
-    if filled[:1] == [0] and start != 0 and not is_comment(top[0]):
-        return 0, names_of(top[0])
-    if start is not None and (commented := _comment_header(top[:start], width)) is not None:
-        return start - 1, commented
-    at = _header_index(top[: next(iter(filled), len(top)) + 1 if start is None else start], width)
-    if at is None and start is None:
-        at = next((i for i, record in enumerate(records) if len(record) == width and not is_blank(record)), None)
-    return (-1, None) if at is None or any(map(is_number, records[at])) else (at, names_of(records[at]))
+    """The header's index and names, for a model that does not say which columns hold numbers. It
+    is the first record below any titles, unless that has numbers like the rows."""
+    tops = [i for i in range(below_comments(records, width), len(records)) if not is_blank(records[i])][:TITLES_MAX]
+    untitled = [i for i in tops if not _is_title(records[i], records[i + 1 : i + 4], width)][:1]
+    for at in (*untitled, *[i for i in tops if len(records[i]) == width][:1]):
+        if not any(map(is_number, records[at])) or _names_with_numbers(records[at], records[at + 1 :]):
+            return at, names_of(records[at])
+    return -1, None
+
+
+def below_comments(records: Sequence[Record], width: int) -> int:
+    """The first record that is no comment. A last one with a cell for each column is the header."""
+    for at, (record, below) in enumerate(pairwise([*records, ()])):
+        is_last = not (below and str(below[0]).startswith("# "))
+        if not is_blank(record) and (not is_comment(record) or (len(record) == width and is_last)):
+            return at
+    return 0
+
+
+def _is_title(record: Record, below: Sequence[Record], width: int) -> bool:
+    """A spreadsheet gives a title as many cells as the table has, and R gives a header one less."""
+    names = sum(not is_empty(cell) for cell in record)
+    if len(record) not in (width, width - 1) or (names == 1 and not is_empty(record[0]) and len(record) != width):
+        return True
+    is_set_apart = any(is_blank(one) and (len(one) == width or len(record) < width) for one in below)
+    is_alone = names == 1 and not is_empty(record[0]) and width > 2
+    return is_alone or (is_set_apart and (2 * names <= width or len(record) < width))
 
 
 def _names_with_numbers(record: Record, below: Sequence[Record]) -> bool:

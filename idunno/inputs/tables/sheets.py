@@ -6,6 +6,7 @@ import zipfile
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import date, datetime, time
+from itertools import islice
 from typing import IO, Any, Final
 
 from idunno.base.errors import InvalidArgument
@@ -23,12 +24,18 @@ CELLS_MAX: Final = 20_000_000
 
 
 class Sheet(RowList):
-    """The only sheet of a workbook that the model can use. `want_of` gets its first records."""
+    """The only sheet of a workbook that the model can use. `want_of` gets its first records.
+    `is_first`: it is the first one, as for pandas."""
 
-    def __init__(self, file: IO[bytes], want_of: Callable[[Sequence[Record]], ColumnSpec]) -> None:
+    def __init__(
+        self, file: IO[bytes], want_of: Callable[[Sequence[Record]], ColumnSpec], *, is_first: bool = False
+    ) -> None:
         content = read_all(file, "workbook", "save it as .csv")
         file.close()
-        name, grid, layout, want = _choose_sheet(_read_sheets(content), want_of)
+        sheets = _read_sheets(content)
+        name, grid, layout, want = _choose_sheet(dict(islice(sheets.items(), 1)) if is_first else sheets, want_of)
+        if len(sheets) > 1 and want.is_untyped:
+            layout = replace(layout, note="; ".join(filter(None, (layout.note, f"only the sheet {name} was read"))))
         self.note, self.want = layout.note, want
         # A user may have touched the last cell that a sheet can have.
         end = next(i for i in range(len(grid.records), 0, -1) if not is_blank(grid.records[i - 1]))
@@ -170,7 +177,4 @@ def _choose_sheet(
         usable = [name for name in usable if found[name][1].names == found[first][1].names]
     if len(usable) > 1:
         raise InvalidArgument(f"the model can use each of the sheets {listed(usable)}: save the intended one as .csv")
-    layout, want = found[usable[0]]
-    if len(found) > 1 and want.is_untyped:
-        layout = replace(layout, note="; ".join(filter(None, (layout.note, f"only the sheet {usable[0]} was read"))))
-    return usable[0], sheets[usable[0]], layout, want
+    return usable[0], sheets[usable[0]], *found[usable[0]]

@@ -56,6 +56,7 @@ class Inputs(NamedTuple):
     doubtful: Set[str] = frozenset()  # folders whose missing files may only have been compacted
     copied: Set[str] = frozenset()  # files whose new versions may only come from a copy
     has_media: bool = False  # its tables have a column of media
+    padded: tuple[str, ...] = ()  # as in Piece
 
     @property
     def keys(self) -> dict[str, str]:
@@ -123,17 +124,18 @@ def select_inputs(
         # If the model no longer takes that kind, or no such file is left, all files are considered.
         try:
             if (inputs := guess(own)).kind == fixed.kind:
-                return _with_skipped(inputs, sorted({file.name for file in files} - {file.name for file in own}))
+                return _with_skipped(inputs, fixed, sorted({file.name for file in files} - {file.name for file in own}))
         except InvalidArgument:
             if fixed.kind in TABLE_KINDS and any(file.name in fixed.names for file in own):
                 raise  # among all files, a skipped one would get the blame
     return guess(files)
 
 
-def _with_skipped(inputs: Inputs, names: Sequence[str]) -> Inputs:
+def _with_skipped(inputs: Inputs, fixed: FixedKind, names: Sequence[str]) -> Inputs:
     """Raises InvalidArgument for tables of another format, whose rows may be meant to be scored."""
     note = f"skipped files of another kind than earlier runs have scored: {listed(names)}"
-    if inputs.kind in TABLE_KINDS and (tables := [name for name in names if kind_of_name(name) in _TABLES]):
+    tables = [name for name in names if kind_of_name(name) in _TABLES]
+    if tables and inputs.kind in TABLE_KINDS and not fixed.is_described:
         raise InvalidArgument(
             f"earlier runs have scored only {inputs.kind or 'other'} files: convert {listed(tables)}, or give --exclude"
         )

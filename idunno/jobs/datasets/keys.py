@@ -53,6 +53,9 @@ class KeyRules(NamedTuple):
     def declared(self, key: str) -> str | None:
         return self.named.get(folded(key))
 
+    def is_inferred(self, key: str) -> bool:
+        return not self.declared(key) and key not in self.spec.schema
+
     def fixed(self, key: str) -> str:
         """The type that earlier runs gave the key; "" if none did, or if `--schema` has changed."""
         keys, schema = self.last_options.get("hive_keys"), self.last_options.get("schema")
@@ -113,11 +116,19 @@ def with_key_types(inputs: Inputs, rules: KeyRules) -> Inputs:
     rows = {folder: (above if rules.is_upgraded else {}) | folder_values(folder) for folder in inputs.partitions}
     partitions: dict[str, dict[str, Value]] = {folder: {} for folder in rows}
     types, misfits, notes = dict[str, str](), dict[str, str](), [inputs.note]
+    padded: list[str] = []
     for key in next(iter(rows.values())):
         spelled = {text for row in rows.values() if (text := row[key]) is not None}
         texts = {text for text in spelled if not rules.is_missing(key, text)}
         kind = types[key] = rules.type_for(key, texts)
         values = rules.values(key, texts, kind)
+        if (
+            kind == "str"
+            and key in own
+            and rules.is_inferred(key)
+            and all(re.fullmatch("[0-9]{1,18}", text) for text in texts)
+        ):
+            padded.append(key)
         wider = "float64" if _all_fit(texts, "float") else "string"
         for folder, row in rows.items():
             partitions[folder][key] = values.get(row[key])
@@ -128,7 +139,7 @@ def with_key_types(inputs: Inputs, rules: KeyRules) -> Inputs:
                 )
         if texts != spelled:
             notes.append(f"{key}={NULL} is a missing value: {_option(key, 'string')} makes it a word")
-        if kind == "str" and _inferred(texts) == "bool" and not (rules.declared(key) or key in rules.spec.schema):
+        if kind == "str" and _inferred(texts) == "bool" and rules.is_inferred(key):
             notes.append(f"the key {key} is text, and 'false' is true in Python: give {_option(key, 'bool')}")
     if len(misfits) == len(rows):
         raise InvalidArgument(f"{inputs.files[0].name}: {misfits[next(iter(rows))]}")
@@ -136,7 +147,11 @@ def with_key_types(inputs: Inputs, rules: KeyRules) -> Inputs:
         notes.append(f"the folders' keys have the types {listed(new, 9)}: --schema gives others")
     note = join_notes(*notes)
     return inputs._replace(
-        partitions=partitions, note=note, key_types={key: types[key] for key in own}, misfits=misfits
+        partitions=partitions,
+        note=note,
+        key_types={key: types[key] for key in own},
+        misfits=misfits,
+        padded=tuple(padded),
     )
 
 

@@ -79,6 +79,7 @@ class Piece(msgspec.Struct, frozen=True):
     referenced: Referenced | None = None  # of a table with a column of media
     left_out: dict[int, str] = {}  # the errors of those tables of a group that give no rows, by position
     file_rows: list[Natural] = []  # of each table of a group, once an application has counted them
+    padded: tuple[str, ...] = ()  # the keys that are text only for their leading zeros; a model gets integers
 
     @property
     def is_table_group(self) -> bool:

@@ -47,6 +47,7 @@ class StoredPlan(msgspec.Struct, frozen=True):
     row_s: float
     pages: list[tuple[int, bytes]]  # each with the number of its first split
     delta_schema: bytes = b""  # as in Piece
+    padded: tuple[str, ...] = ()  # as in Piece
 
     def split(self, number: int) -> Split:
         first, page = self.pages[bisect_right(self.pages, number, key=lambda page: page[0]) - 1]

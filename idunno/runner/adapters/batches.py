@@ -135,18 +135,25 @@ def _frame(specs: Sequence[TensorSpec], arrays: Mapping[str, Any]) -> object:
     return pandas.DataFrame(columns)
 
 
-def row_labels(result: Any) -> Array | None:
-    """The integers in the index of a pandas object; after `groupby().rolling()`, its last level."""
-    if not hasattr(result, "iloc"):
+def row_labels(result: Any, given: Any) -> Array | None:
+    """The position in the input of each label of a pandas object; after `groupby().rolling()`, of
+    its last levels. `given`: the input's own index, if it has one. Raises InvalidOutput."""
+    levels = 1 if given is None else given.nlevels
+    if not hasattr(result, "iloc") or result.index.nlevels < levels:
         return None
-    index = result.index.get_level_values(-1)
-    return np.asarray(index) if index.dtype.kind == "i" else None
+    index = result.index.droplevel(list(range(result.index.nlevels - levels)))
+    if given is None:
+        return np.asarray(index) if index.dtype.kind == "i" else None
+    if given.is_unique:
+        return np.asarray(given.get_indexer(index))
+    if index.names == given.names and len(index) == len(given) and not index.equals(given):
+        raise InvalidOutput("the outputs are in another order, and the input's index has duplicates: keep its order")
+    return None
 
 
-def is_permuted(result: Any, count: int) -> bool:
-    """Whether this is a pandas object with the labels 0 to `count` in another order."""
-    labels = row_labels(result) if count > 1 else None
-    if labels is None or len(labels) != count or (labels[1:] > labels[:-1]).all():
+def is_permuted(labels: Array, count: int) -> bool:
+    """Whether these are the positions 0 to `count` in another order."""
+    if len(labels) != count or (labels[1:] > labels[:-1]).all():
         return False
     return np.array_equal(np.sort(labels), np.arange(count))
 

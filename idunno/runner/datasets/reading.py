@@ -30,7 +30,7 @@ from idunno.jobs.datasets.pieces import GROUPED, Piece, Referenced
 from idunno.models.columns import listed
 from idunno.models.options import Options
 from idunno.models.plans import Plan
-from idunno.models.signature import Column, Signature, takes_raw
+from idunno.models.signature import Column, Signature, declared_columns, takes_raw
 from idunno.runner.datasets.delta.files import DeltaFile
 
 
@@ -71,9 +71,16 @@ def open_table(path: str, piece: Piece, signature: Signature, options: Options, 
     want = column_spec(signature, options)
     takes_all = takes_raw(signature) and not want.names and not signature.stepwise
     named = set(map(fold_name, (*want.names, *want.keep, *want.drop)))
+    partition = {key: int(str(one)) if one and key in piece.padded else one for key, one in piece.partition.items()}
+    if want.is_open:  # a key of the input's own path that is here only to be kept must not reach the model
+        needed = set(map(fold_name, (*piece.optional, *(str(one.name) for one in declared_columns(signature)))))
+        copied = set(map(fold_name, piece.outer)) - needed
+        keep, drop = (tuple(one for one in some if fold_name(one) not in copied) for some in (want.keep, want.drop))
+        want = replace(want, keep=keep, drop=drop)
+        partition = {key: one for key, one in partition.items() if fold_name(key) not in copied}
     constants = tuple(
         (key, value.text if isinstance(value, TypedText) and not is_parquet else value)
-        for key, value in piece.partition.items()
+        for key, value in partition.items()
         if takes_all or fold_name(key) in named
     )
     want = replace(want, names=names or want.names, constants=constants, is_sparse=True)

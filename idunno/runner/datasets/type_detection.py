@@ -54,7 +54,7 @@ def fix_types(readers: Sequence[SplitReader], given: Mapping[str, str]) -> tuple
                 hold_parquet(reader, stored, given)
                 reader.typed.observe(reader.rows, own := dict[Any, Any]())
                 by_file[reader] = own
-    cells = (cell for reader in by_file for cell in _added_keys(reader).items())
+    cells = (cell for reader in by_file for cell in _added_keys(reader).items() if cell[0] not in reader.piece.padded)
     keys = {key: schema_type(value) for key, value in cells if value is not None}
     nullable = {name for nulls in footers.values() for name in +nulls}
     frame = _frame(_agreeing(by_file, given) or list(by_file), given, nullable, keys)

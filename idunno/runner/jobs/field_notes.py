@@ -6,6 +6,7 @@ import json
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
+from idunno.base.errors import InvalidArgument
 from idunno.base.text import one_line
 from idunno.inputs.common.fields import fields_of, is_record, with_field_names
 from idunno.inputs.common.rows import Chunk
@@ -20,7 +21,8 @@ SHOWN_CHARACTERS: Final = 80
 
 
 def unfilled_fields(signature: Signature, read_head: Callable[[], Chunk]) -> str:
-    """A note on the fields that the first rows lack; "" if there are none."""
+    """A note on the fields that the first rows lack; "" if there are none. Raises InvalidArgument
+    if they lack all, so that each row would get the output of the defaults."""
     if not set(GENERATING).isdisjoint(signature.endpoints):
         return ""  # a chat model takes a prompt or messages, and has no default for either
     if not (fields := fields_of(signature)):
@@ -34,7 +36,10 @@ def unfilled_fields(signature: Signature, read_head: Callable[[], Chunk]) -> str
         return ""
     note = f"no column fills the model's {'fields' if unfilled[1:] else 'field'} {listed(unfilled, 9)}"
     others = sorted(columns - set(fields))
-    return f"{note}, and it has none for {listed(others)}" if others else note
+    note = f"{note}, and it has none for {listed(others)}" if others else note
+    if others and len(unfilled) == len(fields):
+        raise InvalidArgument(f"{note}: give the columns the names of its fields")
+    return note
 
 
 class ConstantOutput:

@@ -63,7 +63,7 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
         if guard and not (table.is_as_left or table.has_foreign_rows):
             advice = f"RESTORE the version that the last run has left, or {await offload(guard.advice)}"
         check_unchanged(run, table, last, advice)
-    source = run.source(inputs.folder, inputs.kind, inputs.delta)
+    source = run.source(inputs.folder, inputs.kind, inputs.delta, inputs.padded)
     draft = await draft_of(run, source, inputs, last, earlier, run_sample)
     untouched = await offload(lambda: guard.check_fit(draft.manifest)) if guard else ""
     plan, planner, grown = await _plan(run, source, inputs, draft, earlier)
@@ -96,7 +96,7 @@ async def _earlier(run: Run, found: Survey) -> tuple[Earlier, str]:
     earlier = Earlier(found.output, last.compacted if last else (), can_copy=run.can_copy)
     if last is None or not run.spec.check_paths or run.spec.all:
         return earlier, ""
-    source = run.source(inputs.folder, inputs.kind, inputs.delta)
+    source = run.source(inputs.folder, inputs.kind, inputs.delta, inputs.padded)
     stale, note = await stale_parts(run, source, inputs, last, model_name(run))
     return earlier._replace(stale=stale), note
 
@@ -191,7 +191,7 @@ async def _store(run: Run, inputs: Inputs, plan: RunPlan, replaces: Entry | None
         )
     await run.output.write(MANIFEST, content, replaces)
     pages = await offload(lambda: pages_of(plan.splits))
-    stored = StoredPlan(inputs.folder, inputs.kind, manifest.types, manifest.cost.seconds, pages)
+    stored = StoredPlan(inputs.folder, inputs.kind, manifest.types, manifest.cost.seconds, pages, padded=inputs.padded)
     if inputs.delta is not None:
         stored = replace(stored, delta_schema=inputs.delta.schema)
     await stored_files.write(files, splits_file(manifest.job, manifest.plan), msgspec.msgpack.encode(stored))

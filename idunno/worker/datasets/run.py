@@ -161,7 +161,7 @@ class Run:
         plan = await self.runs.plan(self.lease.job, self.dataset.plan)
         return plan, plan.split(self.lease.task)
 
-    def source(self, folder: str, kind: Kind, delta: DeltaInput | None) -> Source:
+    def source(self, folder: str, kind: Kind, delta: DeltaInput | None, padded: tuple[str, ...]) -> Source:
         return Source(
             self.store,
             folder,
@@ -174,6 +174,7 @@ class Run:
             tuple(self.spec.schema),
             delta,
             self._check_reference if self.has_media_column else None,
+            padded,
         )
 
     async def _check_reference(self, folder: str) -> None:

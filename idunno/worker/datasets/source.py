@@ -103,6 +103,7 @@ class Source(NamedTuple):
     optional: tuple[str, ...] = ()  # as in Piece
     delta: DeltaInput | None = None
     check_reference: Callable[[str], Awaitable[None]] | None = None  # set for a column of media: see `locate`
+    padded: tuple[str, ...] = ()  # as in Piece
 
     def piece(self, files: Sequence[Entry], partition: dict[str, Value], span: Span | None = None) -> Piece:
         most = media_of(self.signature).bytes_max if self.kind in GROUPED else None
@@ -116,6 +117,7 @@ class Source(NamedTuple):
             partition,
             optional=self.optional,
             outer=outer,
+            padded=self.padded,
             delta_schema=self.delta.schema if self.delta else b"",
         )
 

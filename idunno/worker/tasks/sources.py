@@ -95,7 +95,7 @@ class DatasetInput:
         if split.error:
             raise InvalidArgument(split.error)
         table = DeltaInput(plan.delta_schema, split.delta_files) if plan.delta_schema else None
-        source = run.source(plan.folder, plan.kind, table)
+        source = run.source(plan.folder, plan.kind, table, plan.padded)
         piece = source.piece(split.inputs, split.partition, split.span)
         async with source.local_copy(split.inputs, piece) as (path, piece):
             _check_referenced(piece, split.unread_max)

@@ -33,9 +33,9 @@ def test_keys_keep_the_types_of_the_first_run(lake, suffix):
     lake.put(f"m=01/vip=True/rate=3/on=2026-03-01/zip=13/a.{suffix}", {"x": [1]})
     assert lake.run("cells").scored == 1
     day = date(2026, 3, 1)
-    cells = [[1, 1, True, 3.0, day, "13"], [1, 12, False, 1.0, day, "007"], [1, 12, True, 2.5, day, "12"]]
+    cells = [[1, 1, True, 3.0, day, 13], [1, 12, False, 1.0, day, 7], [1, 12, True, 2.5, day, 12]]
     assert column(lake, "output") == list(map(repr, cells))
-    lake.run("cells", all=True)
+    lake.run("cells", all=True, keep_all=True)
     assert column(lake, "output") == list(map(repr, cells))
 
 
@@ -57,7 +57,7 @@ def test_another_model_gets_the_same_types_and_a_misfit_fails_only_its_files(lak
 def test_schema_types_keys_and_dates(lake, suffix):
     lake.put(f"m=01/on=20260301/a.{suffix}", {"x": ["2026-01-02"], "born": ["2001-02-03"]})
     lake.run("cells", keep=["born"], schema={"m": "int64", "on": "date", "x": "date", "born": "date"})
-    assert column(lake, "output") == [repr([date(2026, 1, 2), 1, date(2026, 3, 1)])]
+    assert column(lake, "output") == [repr([date(2026, 1, 2), date(2001, 2, 3), 1, date(2026, 3, 1)])]
     assert column(lake, "born") == [date(2001, 2, 3)]
 
 
@@ -73,8 +73,8 @@ def test_keys_of_the_inputs_own_path_are_supplied_if_named(lake, suffix):
     source = "in/env=prod/day=5/z=2/"
     lake.run("named", source=source, keep=["day", "id"])
     assert list(rows(lake)[0].items())[:3] == [("day", 5), ("id", "a"), ("output", 12)]
-    lake.run("cells", source=source, keep=["id"])
-    assert column(lake, "output") == ["[1]"]
+    lake.run("cells", source=source, keep=["day", "id"])
+    assert (column(lake, "output"), column(lake, "day")) == (["[1, 'a']"], [5])
     lake.run("named", source=source, output="by/z=2/", keep_all=True)
     assert pd.read_parquet(lake.folder / "by")[["z", "output"]].to_numpy().tolist() == [[2, 12]]
 
@@ -142,13 +142,13 @@ def test_whole_floats_fit_integers(lake, suffix):
     for number in (2, 2.0):
         lake.put(f"{number}.{suffix}", {"x": [number], "id": [number]})
         lake.run("cells", **options)
-    assert (column(lake, "output"), column(lake, "id")) == (["[2]"] * 2, [2, 2])
+    assert (column(lake, "output"), column(lake, "id")) == (["[2, 2]"] * 2, [2, 2])
     lake.put(f"3.{suffix}", {"x": [2.5], "id": [2]})
     lake.run("cells", state="failed", **options)
 
 
 @pytest.mark.parametrize("suffix", ["parquet", "csv"])
-@pytest.mark.parametrize(("model", "outputs"), [("named", [10, 12]), ("cells", ["[1, nan]", "[1, 2.0]"])])
+@pytest.mark.parametrize(("model", "outputs"), [("named", [10, 12]), ("cells", ["[1, 'a', nan]", "[1, 'b', 2.0]"])])
 def test_files_may_lack_a_feature_that_schema_names(lake, suffix, model, outputs):
     lake.put(f"1.{suffix}", {"x": [1], "id": ["a"]})
     lake.put(f"2.{suffix}", {"x": [1], "z": [2], "id": ["b"]})

@@ -40,6 +40,7 @@ from tests.support.worker import npy
 HOURS = signature(port((None, 1), columns=("hours",)))
 AGE = signature(port((None, 1), columns=("age",)))
 THREE = signature(port((None, 3), columns=("a", "b", "c")))
+LETTERS = signature(port((None, 4), columns=("a", "b", "c", "d")))
 JOBS = signature(port((None, 1), "text", "job"), port((None, 1), "text", "city"))
 RANGE = signature(port((None, 2), columns=("temp (min)", "temp (max)")))
 PHOTOS = signature(TensorSpec("x", "float32", (None, 3, 224, 224), batch_axis=0, meaning="picture"))
@@ -158,19 +159,19 @@ WAYS: list[tuple[str, bytes, Signature, Any]] = [
         WHOLE,
         "may be a row or the names",
     ),
-    ("to_json()", FRAME.to_json().encode(), FOUR, ROWS),
+    ("to_json()", FRAME.to_json().encode(), NAMED, ROWS),
     ("to_json() of an array", BARE.to_json().encode(), FOUR, ROWS),
-    ("to_json(orient='records')", FRAME.to_json(orient="records").encode(), FOUR, ROWS),
-    ("to_json(orient='records', lines=True)", FRAME.to_json(orient="records", lines=True).encode(), FOUR, ROWS),
+    ("to_json(orient='records')", FRAME.to_json(orient="records").encode(), NAMED, ROWS),
+    ("to_json(orient='records', lines=True)", FRAME.to_json(orient="records", lines=True).encode(), NAMED, ROWS),
     ("to_json(orient='split')", FRAME.to_json(orient="split").encode(), FOUR, ROWS),
-    ("to_json(orient='index')", FRAME.to_json(orient="index").encode(), FOUR, ROWS),
+    ("to_json(orient='index')", FRAME.to_json(orient="index").encode(), FOUR, "columns = ["),
     ("to_json(orient='index') with names", FRAME.to_json(orient="index").encode(), NAMED, ROWS),
     ("to_json(orient='values')", FRAME.to_json(orient="values").encode(), FOUR, ROWS),
     ("to_json(orient='table')", FRAME.to_json(orient="table").encode(), NAMED, ROWS),
-    ("to_json(orient='table') by place", FRAME.to_json(orient="table").encode(), FOUR, ROWS),
-    ("to_json() with gaps", GAPS.to_json(orient="records").encode(), FOUR, GAP),
+    ("to_json(orient='table') by place", FRAME.to_json(orient="table").encode(), FOUR, "columns = ["),
+    ("to_json() with gaps", GAPS.to_json(orient="records").encode(), NAMED, GAP),
     ("to_json() of text", REVIEWS.to_json().encode(), TEXT, TEXTS),
-    ("to_dict('list')", json.dumps(lists).encode(), FOUR, ROWS),
+    ("to_dict('list')", json.dumps(lists).encode(), NAMED, ROWS),
     ("to_parquet()", written(lambda out: pq.write_table(table, out)), FOUR, ROWS),
     ("to_parquet() of a sample", written(lambda out: pq.write_table(pa.Table.from_pandas(SHUFFLED), out)), FOUR, ROWS),
     ("to_parquet() with gaps", written(lambda out: pq.write_table(pa.Table.from_pandas(GAPS), out)), FOUR, GAP),
@@ -191,7 +192,7 @@ WAYS: list[tuple[str, bytes, Signature, Any]] = [
     (
         "objects without their gaps",
         b'{"b": 2, "c": 3, "d": 4}\n{"a": 5, "b": 6, "c": 7, "d": 8}\n',
-        FOUR,
+        LETTERS,
         [[None, 2, 3, 4], [5, 6, 7, 8]],
     ),
     ("to_json() of a column", FRAME[NAMES[0]].to_json().encode(), ONE, [[5.1], [4.9], [7.0]]),
@@ -494,7 +495,7 @@ WAYS: list[tuple[str, bytes, Signature, Any]] = [
         [[5], [2]],
     ),
     ("two whole numbers below a title", b"Report\nhours,score\n5,21\n2,47\n", ONE, "2 columns"),
-    ("two whole numbers and three names", b"hours,score,x\n5,21\n2,47\n", ONE, "one name for each column"),
+    ("two whole numbers and three names", b"hours,score,x\n5,21\n2,47\n", ONE, [[None], [None]]),
     ("two quoted names", b'"hours","score"\n5,21\n2,47\n', ONE, "2 columns (hours, score), the model expects 1"),
     ("an index and whole numbers", b",age\n0,55\n1,31\n", ONE, [[55], [31]]),
     ("an index and whole numbers by name", b",age\n0,55\n1,31\n", AGE, [[55], [31]]),
@@ -518,7 +519,7 @@ WAYS: list[tuple[str, bytes, Signature, Any]] = [
         "lines with a quotation over several",
         b'It was good\n"Wow, said my son\nand my wife\nand all"\nI left early\n',
         TEXT,
-        ["It was good", '"Wow, said my son', "and my wife", 'and all"', "I left early"],
+        "one line or several",
     ),
     (
         "lines with a quotation in one",
@@ -533,10 +534,10 @@ WAYS: list[tuple[str, bytes, Signature, Any]] = [
         ["It was good"] * 1200 + ['"Wow', "it is", 'good"', "last one"],
     ),
     (
-        "a column of texts with an early odd mark",
+        "a column of texts with one of many lines",
         b'text\nIt was good\n"Wow, so\n' + b"far, far\n" * 1200 + b'away"\n',
         TEXT,
-        ["It was good", '"Wow, so', *["far, far"] * 1200, 'away"'],
+        ["It was good", "Wow, so\n" + "far, far\n" * 1200 + "away"],
     ),
     (
         "to_csv(header=False) of texts",
@@ -608,7 +609,7 @@ WAYS: list[tuple[str, bytes, Signature, Any]] = [
     ),
     # names
     ("a header that ends with a separator", b"c,b,a,\n1,2,3\n", THREE, [[3, 2, 1]]),
-    ("a header with a name too many", b"c,b,a,d\n1,2,3\n4,5,6\n", THREE, "has 4 names (c, b, a, d), the others have 3"),
+    ("a header with a name too many", b"c,b,a,d\n1,2,3\n4,5,6\n", THREE, [[3, 2, 1], [6, 5, 4]]),
     ("a name that differs, above text", b"jobs,city\ncook,Rom\n", JOBS, "no column job: it has jobs, city"),
     (
         "a name that differs, above one text",
@@ -641,8 +642,18 @@ WAYS: list[tuple[str, bytes, Signature, Any]] = [
     ("an index where a column lacks", b",a,b,c\n0,5,6,7\n1,8,9,7\n", FOUR, "the first column has no name"),
     ("an array's index where a column lacks", b",0,1,2\n0,5,6,7\n1,8,9,7\n", FOUR, "the first column has no name"),
     ("an index that R names not", b"a b c\n1 5 6 7\n2 8 9 7\n", FOUR, "the first column has no name"),
-    ("JSON lines with a name in capitals", b'{"a": 1, "b": 2}\n{"A": 3, "b": 4}\n', WHOLE, [[1, 2], [3, 4]]),
-    ("JSON lines with two spellings", b'{"a": 1, "A": 2}\n{"A": 3, "a": 4}\n', WHOLE, [[1, 2], [4, 3]]),
+    (
+        "JSON lines with a name in capitals",
+        b'{"a": 1, "b": 2}\n{"A": 3, "b": 4}\n',
+        signature(port((None, 2), columns=("a", "b"))),
+        [[1, 2], [3, 4]],
+    ),
+    (
+        "JSON lines with two spellings",
+        b'{"a": 1, "A": 2}\n{"A": 3, "a": 4}\n',
+        signature(port((None, 2), columns=("a", "A"))),
+        [[1, 2], [4, 3]],
+    ),
     # gaps
     ("an empty first row", b"a,b,c\n,,\n1,2,3\n,,\n4,5,6\n", THREE, [[None] * 3, [1, 2, 3], [None] * 3, [4, 5, 6]]),
     ("an empty first row without a header", b",,\n1,2,3\n4,5,6\n", THREE, [[None] * 3, [1, 2, 3], [4, 5, 6]]),
@@ -672,7 +683,7 @@ WAYS: list[tuple[str, bytes, Signature, Any]] = [
         "a row too short and one too long",
         b"a,b,c,d\n1,2,3\n5,6,7,8\n1,2,3,4,5\n",
         FOUR,
-        ["has 3 cells", [5, 6, 7, 8], "has 5 cells"],
+        [[1, 2, 3, None], [5, 6, 7, 8], "has 5 cells"],
     ),
     ("a row of totals", b"a;b;c;d\n1;2;3;4\nTotal;2;3;4\n", FOUR, [[1, 2, 3, 4], "holds the text 'Total'"]),
     ("a gap among whole numbers", b"a,b\n1,\n2,3\n", WHOLE, ["holds an empty value", [2, 3]]),
@@ -751,7 +762,7 @@ WAYS: list[tuple[str, bytes, Signature, Any]] = [
     (
         "json lines with a key that comes later",
         lines({"a": 1, "b": 2, "c": 3}, {"a": 4, "b": 5, "c": 6, "d": 7}),
-        FOUR,
+        LETTERS,
         [[1, 2, 3, None], [4, 5, 6, 7]],
     ),
     ("jq .", "\n".join(json.dumps(row, indent=2) for row in ROWS).encode(), FOUR, ROWS),
@@ -797,7 +808,6 @@ def test_a_saved_table_is_read_right_or_refused_with_its_cause(
 
 NOTES = [
     (b"a,b\n1,2,3\n4,5,6\n", WIDE, "the first column has no name in the header"),
-    (b'It was good\n"Wow, said my son\nand all"\nI left early\n', TEXT, "each line was taken as a string"),
     (b"5,21\n2,47\n", ONE, "one column with decimal commas"),
     (b"1.500\n2.250\n", ONE, "1.500 was read with a decimal point"),
     (b"Customer opinions\nI liked the film a lot, really\nIt was far too long for my children\n", TEXT, "'Customer op"),

@@ -157,7 +157,9 @@ def test_json_of_any_form_holds_the_same_rows(values: list[list[Any]], form: int
         json.dumps({"instances": objects}),
     ][form]
     expected = [[None if cell is None else round(cell, 5) for cell in row] for row in values]
-    assert read(PATH, content.encode(), FOUR, "json")[0] == expected
+    assert read(PATH, content.encode(), signature(port((None, 4), columns=tuple(names))), "json")[0] == expected
+    by_position = outcome(PATH, content.encode(), FOUR, "json")
+    assert by_position == expected if form in (0, 3) else "columns = [" in by_position
 
 
 def test_a_jsonl_file_may_begin_with_a_broken_line() -> None:

@@ -1,0 +1,178 @@
+"""A model without declared columns gets what pandas would give its owner."""
+
+import csv
+import io
+import random
+
+import pandas as pd
+import pytest
+import xlsxwriter
+from msgspec.structs import replace
+from pandas.testing import assert_frame_equal
+
+from idunno.base.errors import InvalidArgument
+from idunno.inputs.common import record_file, text_head
+from idunno.inputs.tensors.feeds import feeds
+from idunno.models.options import Options
+from idunno.models.signature import Column, Signature, TensorSpec, Training
+from tests.support.frames import FRAME, frame_of, read_all
+from tests.support.samples.csv_tables import csv_table
+from tests.support.tables import FOUR, TEXT, outcome, port, signature
+
+VALUES = Signature("python", (TensorSpec("value", "json", (None,), 0, "values"),), (), typed=True)
+
+
+@pytest.fixture(params=[60, 10**6], ids=["pyarrow", "careful"])
+def saved(request, tmp_path, monkeypatch):
+    monkeypatch.setattr(record_file, "PART_BYTES", request.param)
+
+    def save(content):
+        (tmp_path / "input").write_bytes(content.encode() if isinstance(content, str) else content)
+        return tmp_path / "input"
+
+    return save
+
+
+def frame(path, model=FRAME, options=Options()):  # noqa: B008
+    chunks = read_all(path, model, options, step=7)
+    assert not any(feeds(chunk, model)[1] for chunk in chunks)
+    return frame_of(chunks, model)
+
+
+def rows(path, model=VALUES):
+    return [row for chunk in read_all(path, model, step=7) for row in chunk.rows]
+
+
+def test_seeded_tables(saved):
+    for seed in range(50):
+        path = saved(content := csv_table(seed))
+        expected = pd.read_csv(path)
+        assert_frame_equal(frame(path), expected, check_exact=True, obj=f"{content!r} as a DataFrame")
+        assert rows(path) == expected.astype(object).where(expected.notna(), None).to_dict("records"), content
+
+
+@pytest.mark.parametrize(
+    ("content", "options"),
+    [
+        ("#,name,attack\n1,fern,49\n2,moss,62\n2,giant moss,82\n", {}),
+        ("age, plan, spend\n30, basic, 12.5\n", {}),
+        (",text\n0,good\n1,bad\n", {}),
+        ("id,spend,,\nC1,12.5,,\n", {}),
+        ("width,weight\ncm,kg\n1,2\n", {}),
+        ("name,age\nann,\n\nbob,\ncid,3\n", {}),
+        ("spend,n\n" + "1.5,1\n" * 1200 + "#DIV/0!,2\n", {}),
+        ("tags\na|b\nc|d\n", {}),
+        ("model\nBoeing 747\nAirbus 320\n", {}),
+        ("full name\nAnn Lee\nBob Ray\n", {}),
+        ("day,north,ferry\n1,5,7\n" + "2,6\n" * 20, {}),
+        ("day,north,ferry\n" + "2,6\n" * 20, {}),
+        ("picks\tn\n1,3\t1\n2\t2\n", {"sep": "\t"}),
+        ("name age score\nann 3 4.5\nbob 5 6\n", {"sep": " "}),
+        ("a;b;c\n1,5;1,3;x\n2;1,2,4;y\n", {"sep": ";", "decimal": ","}),
+        ("a;b\n" + "1;1\n" * 1200 + "2,5;2\n", {"sep": ";", "decimal": ","}),
+        ("a;b\n" + "1,5;1\n" * 1200 + "unknown;2\n", {"sep": ";", "decimal": ","}),
+        ("a;b\n1.234,5;1.500\n2,25;20\n", {"sep": ";", "decimal": ",", "thousands": "."}),
+        ("a;b\n1.5;1.500\n2;3\n", {"sep": ";"}),
+        ("a\n1,5\n2\n", {"sep": ";", "decimal": ","}),
+    ],
+    ids=lambda value: repr(value)[:40],
+)
+def test_layouts(saved, content, options):
+    assert_frame_equal(frame(saved(content)), pd.read_csv(io.StringIO(content), **options))
+
+
+def test_each_column_of_a_semicolon_file_has_its_own_decimal_mark(saved):
+    assert rows(saved("a;b\n1,2;3.5\n1.000;3.125\n")) == [{"a": 1.2, "b": 3.5}, {"a": 1000, "b": 3.125}]
+    assert "thousands" in rows(saved("a;b\n1.500;1\n"))[0].error
+
+
+def test_declared_columns_are_read_as_their_types(saved):
+    model = replace(FRAME, schema=(Column("zip", "text"), Column("price", "float64")))
+    chunks = read_all(saved('zip,price,month,picks\n01067,"1,5",01,"1,3"\n'), model, Options(keep=("month",)))
+    assert frame_of(chunks).iloc[0].tolist() == ["01067", 1.5, 1, "1,3"]
+    assert chunks[0].kept.to_pydict() == {"month": ["01"]}
+
+
+def test_a_model_with_fields_gets_clean_names_and_no_index(saved):
+    model = replace(VALUES, schema=(Column("plan", "text"),))
+    assert rows(saved(", plan, n\n0, basic, 1\n"), model) == [{"plan": "basic", "n": 1}]
+
+
+def test_a_workbook(saved):
+    with xlsxwriter.Workbook(file := io.BytesIO()) as book:
+        sheet = book.add_worksheet()
+        for at, cells in enumerate([["#", " BMI ", "picks", "month"], [1, 2.5, "1,3", "01"], [2, "NA", "2,4", "12"]]):
+            sheet.write_row(at, 0, cells)
+        book.add_worksheet().write_row(0, 0, ["other", "table"])
+    assert_frame_equal(frame(saved(file.getvalue())), pd.read_excel(io.BytesIO(file.getvalue()), engine="calamine"))
+
+
+TABLE = pd.DataFrame({"customer": [90, 30, 11] * 3, "at": pd.date_range("2026-03-04", periods=9, freq="h"), "x": 1.5})
+
+
+@pytest.mark.parametrize(
+    "table",
+    [
+        TABLE.set_index("customer"),
+        TABLE.set_index(["customer", "at"]),
+        TABLE.set_index("at").rename_axis(None),
+        TABLE.set_axis(pd.RangeIndex(10, 19, name="id")),
+    ],
+)
+def test_a_stored_index_is_the_index(tmp_path, table):
+    table.to_parquet(path := tmp_path / "t", row_group_size=4)
+    assert_frame_equal(frame(path), pd.read_parquet(path))
+
+
+def test_a_stored_index_can_be_named_and_kept(tmp_path):
+    TABLE.drop(columns="at").set_index("customer").to_parquet(path := tmp_path / "t")
+    assert rows(path)[0] == {"x": 1.5}
+    assert outcome(tmp_path / "in", path.read_bytes(), signature(port((None, 1))))[0] == [1.5]
+    assert outcome(
+        tmp_path / "in", path.read_bytes(), signature(port((None, 2), name="row", columns=("customer", "x")))
+    )[0] == [
+        90,
+        1.5,
+    ]
+    for options in (Options(keep=("Customer", "x")), Options(keep_all=True)):
+        (chunk,) = read_all(path, FRAME, options)
+        assert (list(frame_of([chunk])), chunk.kept.to_pylist()[0]) == (["x"], {"customer": 90, "x": 1.5})
+
+
+def test_an_estimator_of_an_array_of_objects_goes_by_position(saved):
+    model = replace(FRAME, training=Training((1,), width=2))
+    found = frame(saved("id,age,plan\n7,30,01\n"), model, Options(keep=("id",)))
+    assert found.to_numpy().tolist() == [[30, "01"]]
+    with pytest.raises(InvalidArgument, match=r"columns = \["):
+        read_all(saved('{"plan": "a", "age": 30}'), model, kind="json")
+
+
+def test_the_keys_of_an_array_are_ordered_by_their_numbers(tmp_path):
+    assert outcome(tmp_path / "in", b'{"1": 2, "0": 1, "3": 4, "2": 3}', FOUR, "json") == [[1, 2, 3, 4]]
+
+
+def test_a_short_last_line_without_its_end_may_be_cut_off(saved):
+    first, last = rows(saved("a,b,c\n1,2\n3,4"))
+    assert (first, "cut off" in last.error) == ({"a": 1, "b": 2, "c": None}, True)
+
+
+@pytest.mark.parametrize("header", [["text"], ["id", "text"]])
+def test_the_rows_do_not_depend_on_where_the_sample_ends(saved, monkeypatch, header):
+    monkeypatch.setattr(text_head, "HEAD_ROWS", 4)
+    chance, lines = (
+        random.Random(1),
+        ["A line.", "one, two", "x = 1; y = 2;", 'He said "no"', "", "a|b|c", 'print("\\"")'],
+    )
+    for _ in range(20):
+        sizes = chance.choices([0, 1, 2, 3, 9, 40], k=chance.randint(1, 6))
+        texts = ["\n".join(["Start", *chance.choices(lines, k=size)]) for size in sizes]
+        table = [[at, text][-len(header) :] for at, text in enumerate(texts)]
+        csv.writer(file := io.StringIO()).writerows([header, *table])
+        path = saved(file.getvalue())
+        assert [row["text"] for row in rows(path)] == texts
+        chunks = read_all(path, TEXT, step=2)
+        assert [one for chunk in chunks for one in feeds(chunk, TEXT)[0][0].rows["sentence_in"].tolist()] == texts
+
+
+def test_a_quotation_mark_that_is_never_closed_takes_no_rows(saved):
+    assert rows(saved('id,text\n1,"Wow\n' + "2,fine\n" * 1500))[1:] == [{"id": 2, "text": "fine"}] * 1500
