@@ -86,7 +86,7 @@ def encode(options: Options) -> bytes:
     """Empty for the defaults. Raises InvalidArgument, TooLarge."""
     if options.keep:
         drop = None if set(options.drop) == set(options.keep) else options.drop
-        options = _KeepingOptions(**msgspec.structs.asdict(options) | {"drop": drop})
+        options = msgspec.structs.replace(_KeepingOptions(*msgspec.structs.astuple(options)), drop=drop)
     try:
         content = b"" if options == NO_OPTIONS else msgspec.json.encode(options, order="sorted")
     except (TypeError, ValueError, RecursionError) as error:

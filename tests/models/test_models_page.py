@@ -198,7 +198,9 @@ def test_a_handler_of_torchserve(cluster, address):
     cluster.command("deploy", "times", str(Path("times.mar").resolve()), "--workers", "1")
     assert post(address, "/models/times", {"n": 5})["outputs"] == [{"product": 15}]
     assert post(address, "/models/times", {"blob": 1})["outputs"] == [{"b64": "/w=="}]
-    cluster.command("infer", "times", str(Path("n.jsonl").resolve()), "--output", str(Path("out").resolve()))
+    cluster.command(
+        "infer", "times", str(Path("n.jsonl").resolve()), "-o", str(Path("out").resolve()), "--max-errors", "1"
+    )
     one, bad, two = map(json.loads, Path("out").read_text().splitlines())
     assert (one["output"], two["output"], "KeyError" in bad["error"]) == ({"product": 3}, {"product": 6}, True)
 

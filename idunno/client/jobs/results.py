@@ -100,7 +100,10 @@ class JobResults:
 
     async def conclude(self, info: JobInfo | None = None) -> None:
         """With `check`, raises ModelFailed unless the finished job has succeeded."""
-        if self.check and (info := info or await self.client._call(GET_JOB, GetJob(self.job))).state != "success":
+        if not self.check:
+            return
+        info = info or await self.client._call(GET_JOB, GetJob(self.job))
+        if info.state != "success":
             check_succeeded(await with_failures(self.client, info, self.client._deadline()), UNCHECKED)
 
     async def lines(self) -> AsyncGenerator[list[bytes]]:

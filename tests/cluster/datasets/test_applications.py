@@ -48,7 +48,7 @@ def test_job_equals_requests(client, stages):
 def test_row_fails_alone_in_its_stage(client):
     client.set_application("app", ["half", "over"], latency_ms=0.001, default=-1)
     rows = [{"x": x} for x in (2, 4, "oops", 0, 8, 198, 16, 2)]
-    found = outputs(client.infer("app", rows, params={"top": 8}, batch_size=4))
+    found = outputs(client.infer("app", rows, params={"top": 8}, batch_size=4, max_errors=3))
     assert [found[at] for at in (0, 1, 4, 6, 7)] == [8, 4, 2, 1, 8]
     assert [found[at][:14] for at in (2, 3, 5)] == ["stage 1 (half)", "stage 2 (over)", "stage 2 (over)"]
     with pytest.raises(InvalidArgument, match=r"no parameter .*tip"):

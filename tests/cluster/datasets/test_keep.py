@@ -26,7 +26,7 @@ def tiers(located):
     client, root = located
     (root / "tiers.py").write_text(MODEL)
     (root / "declared-tiers.py").write_text(OF_FRAMES)
-    (root / "declared-tiers.toml").write_text('columns = ["tier", "amount"]\n')
+    (root / "declared-tiers.toml").write_text('columns = ["tier", "amount"]\nbatch = true\n')
     (root / "total.py").write_text(
         "import numpy as np\ndef predict(batch: np.ndarray):\n    return batch.sum(axis=1)\n"
     )

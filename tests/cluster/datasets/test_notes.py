@@ -12,6 +12,8 @@ from sklearn.linear_model import LinearRegression
 from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import OneHotEncoder
 
+import idunno
+
 pytestmark = pytest.mark.cluster
 
 
@@ -96,6 +98,16 @@ def test_an_emptied_file_of_a_group_keeps_its_row_until_it_is_restored(lake):
 
 def test_an_ordinary_job_has_the_same_row_errors_with_tasks_of_one_row(lake):
     lake.deploy("inverse")
-    info = lake.client.infer("inverse", [{"x": x} for x in (0, 0, 1, 2, 0)], batch_size=1).wait()
+    info = lake.client.infer("inverse", [{"x": x} for x in (0, 0, 1, 2, 0)], batch_size=1, max_errors=3).wait()
     assert (info.state, info.errors) == ("success", 3)
-    assert lake.client.infer("inverse", [{"x": 0}] * 2, batch_size=1).wait().state == "failed"
+    assert lake.client.infer("inverse", [{"x": 0}] * 2, batch_size=1).wait(check=False).state == "failed"
+
+
+def test_a_failed_row_fails_an_ordinary_job_which_keeps_its_results(lake):
+    lake.deploy("inverse")
+    job, path = lake.client.infer("inverse", [{"x": x} for x in (1, 0, 2)], max_errors="33%"), lake.folder / "out.csv"
+    for call in (job.wait, job.to_pandas, job.to_arrow, lambda: list(job.results()), lambda: job.save(path)):
+        with pytest.raises(idunno.ModelFailed, match="--max-errors"):
+            call()
+    assert (job.info().state, len(path.read_text().splitlines())) == ("failed", 4)
+    assert list(job.to_pandas(check=False).error.notna()) == [False, True, False]

@@ -8,14 +8,14 @@ from deltalake import DeltaTable
 pytestmark = pytest.mark.cluster
 
 
-def test_patterns_say_what_the_table_is(lake):
+def test_patterns_select_the_files(lake):
     for x, name in enumerate(["train-0.parquet", "train-1.parquet", "test-0.csv"]):
         lake.put(name, {"x": [x]})
     assert lake.run(include="train-*").scored == 2
     report = lake.run(include="train-*", exclude="*-0.*")
-    assert (report.scored, report.deleted, list(lake.table().y)) == (0, 1, [2])
+    assert (report.scored, report.deleted, list(lake.table().y)) == (0, 0, [0, 2])
     lake.run(include="tarin-*", state="failed")
-    assert list(lake.table().y) == [2]
+    assert list(lake.table().y) == [0, 2]
 
 
 def test_where_leaves_the_results_of_other_partitions(lake):
@@ -83,6 +83,7 @@ def test_exclude_does_not_match_the_names_of_parts(lake):
 
 @pytest.mark.parametrize("selection", [{"include": "c.csv"}, {"exclude": "[ab].csv", "delete": True}])
 def test_a_selection_deletes_nothing_and_a_missing_file_needs_a_choice(lake, selection):
+    lake.options = {}
     for x, name in enumerate(("a.csv", "b.csv", "c.csv")):
         lake.put(name, {"x": [x]})
     lake.run()
@@ -96,6 +97,7 @@ def test_a_selection_deletes_nothing_and_a_missing_file_needs_a_choice(lake, sel
 
 
 def test_a_selection_does_not_hide_the_failed_rows_that_stay(lake):
+    lake.options = {}
     lake.put("a.csv", {"x": [1, 0]})
     lake.put("b.csv", {"x": [1]})
     for selection in ({}, {}, {"include": "b.csv"}):
@@ -106,7 +108,7 @@ def test_a_selection_does_not_hide_the_failed_rows_that_stay(lake):
 
 
 def test_where_does_not_publish_the_parts_of_a_failed_run(lake):
-    options = {"format": "delta"}
+    options = {"format": "delta", "max_errors": None}
     for day, xs, state in ((1, [1], "success"), (2, [1, 0], "failed"), (3, [1], "success")):
         lake.put(f"day={day}/a.parquet", {"x": xs})
         lake.run("inverse", where=f"day={day}", state=state, **options)

@@ -41,7 +41,7 @@ def cluster():
         ("--help", {"idunno.cli.root"}, 120),
         ("status", set(), 272),
         ("models", set(), 285),
-        ("infer iris rows.csv --output out.csv", TABLES, 290),
+        ("infer iris rows.csv --output out.csv --max-errors 1", TABLES, 290),
         ("infer iris rows.parquet --output out.parquet --keep-all", TABLES, 290),
         ("infer iris sdfs:rows/ --output sdfs:out/", set(), 277),
         ("deploy other {model}", {"idunno.models.kinds"}, 452),

@@ -78,6 +78,6 @@ def select(column: Column, reference: str) -> Selected:
     if item == "numeric" and column.is_kept:
         refusals[f"{value}::text::numeric{brackets} <> {reference}"] = (
             f"column {name} is kept, but the model gets it as a float, which cannot hold all its digits: "
-            f"give --drop {name}, or select {name}::float8{brackets} for the model, and keep a copy with another name"
+            f"select {name}::float8{brackets} for the model and keep a copy with another name, or give --drop {name}"
         )
     return Selected(value, refusals)
