@@ -54,7 +54,7 @@ class Parts(msgspec.Struct, frozen=True, omit_defaults=True):
     @property
     def machine_version(self) -> int:
         """The state machine version from which no worker would ignore or refuse a setting."""
-        if self.image_preset or "like_pillow" in self.image:
+        if self.image_preset or self.zones or "like_pillow" in self.image:
             return 12
         if self.threads:
             return 9

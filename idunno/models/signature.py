@@ -44,6 +44,8 @@ RESAMPLES: Final = ("nearest", "lanczos", "bilinear", "bicubic", "box", "hamming
 
 IMAGE: Final = "picture"
 """The stored `meaning` of an image input, and the key of image preprocessing in `sources`."""
+ARRAY: Final = "array"
+"""The `meaning` of a JSON input whose code makes an array of a table's row."""
 STD: Final = "deviation"
 """The stored name of `ImagePreprocessing.std`."""
 _TENSOR_KINDS: Final = frozenset(("onnx",))
@@ -61,7 +63,7 @@ class TensorSpec(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
     type: str  # float32, int64, bool ... or text, json, bytes
     shape: tuple[int | None, ...] = ()  # all axes; None: any length
     batch_axis: int | None = None  # None: there is none
-    meaning: str = "numbers"  # numbers | text | IMAGE | file; of json: values | columns | arguments | request
+    meaning: str = "numbers"  # numbers | text | IMAGE | file; of json: values | columns | arguments | ARRAY | request
     columns: tuple[str, ...] = ()  # the names of a row's values, in their order
     missing: str | None = None  # the model's marker for a missing string; None: it has none, and gets ""
     numbers: str = ""  # "1" | "1.0": how integer categories are spelled; "": there are none

@@ -394,7 +394,8 @@ def values_wanted(signature: Signature) -> int | None:
 
 def _needs_order(signature: Signature) -> bool:
     """Whether the model takes an array without names, for which JSON objects are refused."""
-    return len(signature.inputs) == 1 and not signature.inputs[0].columns and not takes_raw(signature)
+    (spec, *others), is_array = signature.inputs, not takes_raw(signature) and values_wanted(signature) != 1
+    return is_array and not others and not spec.columns
 
 
 def _takes_places(signature: Signature, width: int) -> bool:

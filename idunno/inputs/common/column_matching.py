@@ -15,6 +15,7 @@ from idunno.inputs.common.cells import is_number
 from idunno.models.columns import by_position, listed
 from idunno.models.options import NO_OPTIONS, Options
 from idunno.models.signature import (
+    ARRAY,
     TEXT,
     TOKENS,
     Signature,
@@ -100,8 +101,8 @@ def column_spec(signature: Signature, options: Options = NO_OPTIONS) -> ColumnSp
     names: tuple[str, ...] = ()
     if all(spec.columns or (size == 1 and len(specs) > 1) for spec, size in zip(specs, sizes, strict=True)):
         names = tuple(name for spec in specs for name in spec.columns or (spec.name,))
-    is_open = takes_raw(signature) and not names and not options.column
-    training = signature.training
+    is_open = takes_raw(signature) and not names and not options.column and specs[0].meaning != ARRAY
+    width, training = None if specs[0].meaning == ARRAY else width, signature.training
     if is_open and takes_frame(signature) and training and (training.width or int in map(type, training.categories)):
         is_open, width = False, training.width or None  # an estimator that was fitted on an array of objects
     model = ", ".join(map(str, specs))

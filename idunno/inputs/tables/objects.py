@@ -87,14 +87,14 @@ class Objects:
         self.keys: tuple[str, ...] = self._inputs
         """The fields that the model gets, in its order."""
         if self._is_raw:
+            self._is_positional = not (want.is_open or want.names) and not any(map(_has_lists, records))
             self.keys = self._fields
-            if want.is_open and self._fields:
+            if self._fields and self._is_positional:
+                self.keys, _ = _select_keys(records, self._fields, want)
+            elif self._fields and not want.names:
                 dropped = dropped_columns(self._fields, want, signature)
                 self.keys = tuple(name for at, name in enumerate(self._fields) if at not in dropped)
-            elif not want.names and self._fields:
-                self.keys, _ = _select_keys(records, self._fields, want)
             self._dropped = frozenset(self._fields) - frozenset(self.keys)
-            self._is_positional = not want.is_open and not want.names
             self._chosen = want.names[0] if want.is_chosen else ""
             named = set(map(bare_name, want.names)) if self._is_sparse and takes_frame(signature) else ()
             used = [name for name in self.keys if bare_name(name) in named] if named else []
@@ -180,6 +180,11 @@ class Objects:
             usual = self._originals.get(fold_name(name), name)
             found[name if usual in record else usual] = cell
         return found
+
+
+def _has_lists(record: dict[str, Any]) -> bool:
+    """Such an object is no row of a table. It may hold an entry point's arguments."""
+    return any(isinstance(cell, list) for cell in record.values())
 
 
 @lru_cache(maxsize=256)

@@ -48,13 +48,13 @@ def parsed(cell: str, notation: Notation | None = None) -> object:
     """A text file's cell as pandas reads it: a number, a boolean, None or a string."""
     if cell in PANDAS_MARKERS:
         return None
-    text = cell if notation is None else _with_point(cell, notation)
+    text = cell if notation is None else with_point(cell, notation)
     if _INTEGER.fullmatch(text):
         return int(text)
     return float(text) if _FLOAT.fullmatch(text) else _TRUTHS.get(cell.lower(), cell)
 
 
-def _with_point(cell: str, notation: Notation) -> str:
+def with_point(cell: str, notation: Notation) -> str:
     """A number with a decimal point, and without points between thousands."""
     is_local = _DECIMAL_COMMA.fullmatch(cell) or (notation.thousands and may_be_grouped(cell))
     return cell.replace(".", "").replace(",", ".") if is_local else cell
@@ -165,7 +165,7 @@ def value_of(cell: object, column: Column, reading: Reading) -> object:
     elif (notation := reading.notations.get(column.name)) is not None:
         if notation.is_ambiguous and may_be_grouped(cell):
             raise RowError(f"holds {cell[:40]!r}, which {POINT_HINT}")
-        cell = _with_point(cell, notation)
+        cell = with_point(cell, notation)
     if type_ == TEXT:
         return cell if isinstance(cell, str) else _as_text(cell, column)
     if type_ == JSON and not column.format:

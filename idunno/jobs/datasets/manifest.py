@@ -95,6 +95,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     options: dict[str, Any]
     types: Types
     is_fixed: bool = False  # a part was written with these types
+    is_as_pandas: bool = False  # False: they are from 0.8.0 or earlier, which had other rules for cells and names
     first_kept: bytes | None = None  # `types.kept` before it grew; None: the run had the rules of 0.4.0
     cost: RowCost
     delta_columns: ColumnHistory | None = None  # of an input that is a Delta table

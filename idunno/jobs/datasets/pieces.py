@@ -15,7 +15,7 @@ from idunno.models.batching import IF_INDEPENDENT
 from idunno.models.openai import GENERATING
 from idunno.models.options import Options, checked_names
 from idunno.models.plans import Verdict
-from idunno.models.signature import JSON, Column, Signature
+from idunno.models.signature import JSON, TEXT, Column, Signature
 
 Natural: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 50)]
 Kind: TypeAlias = Literal["", "parquet", "csv", "jsonl", "media", "documents", "shards"]
@@ -99,6 +99,11 @@ class Types(msgspec.Struct, frozen=True, omit_defaults=True):
     readers: tuple[Types, ...] = ()  # of each model of an application that reads the input
     has_header: bool | None = None  # a sampled CSV file has one; None: 0.4.0 has sampled. It changes no part
     empty: tuple[str | int, ...] = ()  # those of `frame` without a value in sampled text: each split types them
+
+    @property
+    def outline(self) -> set[tuple[str | int, bool]]:
+        """The names of the models' columns, each with whether it is text. Samples agree on that."""
+        return {(one.name, one.type == TEXT) for types in (self, *self.readers) for one in types.frame}
 
     def after(self, last: Types) -> Types:
         """These types beside parts that stay, whose inputs the sample has not seen."""

@@ -19,9 +19,8 @@ from typing import Any, Final
 import numpy as np
 
 from idunno.base.errors import ModelFailed
-from idunno.models.columns import listed
 from idunno.models.kinds.interface import Form, Predictor, Setup
-from idunno.models.signature import JSON, TensorSpec
+from idunno.models.signature import ARRAY, JSON, TensorSpec
 from idunno.runtimes.bentoml import archives, bundles
 from idunno.runtimes.bentoml.find import BUNDLE
 from idunno.runtimes.python.asynchronous import waited
@@ -84,9 +83,9 @@ def _of_class(service: Any, name: str) -> Predictor:
         more = arguments.pop("kwargs", {})
         return method(**arguments, **more, **context)
 
-    spec = TensorSpec("arguments", JSON, (None,), 0, "arguments")
+    spec = TensorSpec("arguments", JSON, (None,), 0, ARRAY if takes in ARRAYS else "arguments")
     rows = TableRows(call, takes, fields, is_batched=api.batchable)
-    return Predictor(lambda batch: list(map(rows.call, batch)), "values", [spec], one_at_a_time=ALONE, note=rows.note)
+    return Predictor(lambda batch: list(map(rows.call, batch)), "values", [spec], one_at_a_time=ALONE)
 
 
 class TableRows:
@@ -112,11 +111,6 @@ class TableRows:
                 if not self._is_batched:
                     return self._as_batch(row)
             raise
-
-    def note(self, batch: Sequence[Any]) -> str:
-        orders = dict.fromkeys(tuple(item) for item in batch if self._takes_array and self._has_columns(item))
-        shown = " and as ".join(map(listed, list(orders)[:2]))
-        return shown and f"the entry point's array names no columns: it got them in the input's order, as {shown}"
 
     def _has_columns(self, item: Any) -> bool:
         return isinstance(item, dict) and self._arguments.isdisjoint(item) and _are_cells(item.values())

@@ -82,8 +82,9 @@ class Walk:
         if (booster := self.booster(first)) is not None:
             return booster.names, booster.width
         names, width = list(map(str, getattr(first, "feature_names_in_", ()))), getattr(first, "n_features_in_", None)
-        if not names and not width and _is_known(first):  # a wrapper copies both from its members, if they have them
-            names, width = next((self._shape(one) for one in _members(first) if _gets_rows(first, one)), ([], None))
+        if not names and _is_known(first):  # a wrapper copies both from its members, but CatBoost hides its names
+            inner = next((self._shape(one) for one in _members(first) if _gets_rows(first, one)), ([], None))
+            names, width = inner if not width or len(inner[0]) == width else (names, width)
         return names, len(names) or width or None
 
     def _use(self, columns: Columns, use: TrainedColumn) -> None:

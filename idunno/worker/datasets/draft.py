@@ -44,8 +44,12 @@ async def draft_of(
     if last is not None and not spec.all and (last.model, last.options) == (model, options) and last.is_fixed:
         types, cost, note = last.types, last.cost, ""
         is_fixed = True
-        if types.has_header is None and inputs.kind == "csv" and inputs.files:
+        lacks_header = types.has_header is None and inputs.kind == "csv"
+        if inputs.files and (lacks_header or (types.outline and not last.is_as_pandas)):
             sampled, _ = await _sample(run, source, inputs, last, run_sample)
+            changed = {name for name, _ in sampled.types.outline ^ types.outline}
+            if changed - (inputs.keys.keys() - set(inputs.padded)):  # the model got other cells, so all is scored again
+                types = replace(sampled.types, kept=types.kept)
             types = replace(types, has_header=sampled.types.has_header)
     elif last is not None and not due.files:  # nothing is new, or a Delta table has lost all its rows
         types, cost, note = last.types, last.cost, ""
@@ -68,6 +72,7 @@ async def draft_of(
         options=options,
         types=types,
         is_fixed=is_fixed,
+        is_as_pandas=True,
         first_kept=first_kept if run.is_upgraded else None,
         cost=cost,
         delta_columns=_delta_columns(inputs, last),

@@ -22,7 +22,7 @@ UNTYPED_KEYS_COMMIT = "5eb4f59e046e353c9e367288d37c86a4d3d7a3bb"
 """Release 0.4.0, the last that read boolean and date keys as text."""
 NO_DIGESTS_COMMIT = "d084fe5d0305b8439bd72b9f95eb5ee103095d04"
 """Release 0.5.0, the last whose manifests know neither digests nor compaction."""
-KEYS = "city=Ulm/month=03/on=2026-03-01/vip=false"
+KEYS = "city=Ulm/month=3/on=2026-03-01/vip=false"
 JOBS = [
     ("parquet", "cells", {"keep_all": True}),
     (
@@ -67,6 +67,9 @@ def test_outputs_are_continued_with_the_same_types_unless_they_were_wrong(tmp_pa
             for city in ("NULL", "Ulm"):
                 nulls.put(f"city={city}/vip=false/a.parquet", {"x": [1]})
             nulls.run("cells")
+            padded = Lake(client, root / "padded")
+            padded.put("a.csv", b"month\n07\n")
+            padded.run("cells")
         for number, release in enumerate((TOP, cluster.old, TOP), 1):
             cluster.restart("n1", release)
             with idunno.connect(cluster.directory) as client:
@@ -75,6 +78,8 @@ def test_outputs_are_continued_with_the_same_types_unless_they_were_wrong(tmp_pa
         with idunno.connect(cluster.directory) as nulls.client:
             night(nulls.client, 4)
             assert [nulls.run("cells").scored for _ in range(2)] == [1, 0]
+            padded.client = nulls.client
+            assert ([padded.run("cells").scored for _ in range(2)], padded.table()["output"][0]) == ([1, 0], "[7]")
         assert "NULL" not in nulls.table()["output"][0]
         assert "--schema vip=bool" in nulls.info.note
 

@@ -147,6 +147,16 @@ def test_an_estimator_of_an_array_of_objects_goes_by_position(saved):
         read_all(saved('{"plan": "a", "age": 30}'), model, kind="json")
 
 
+def test_an_entry_point_of_an_array_takes_tables_and_its_arguments_but_no_objects(saved):
+    model = replace(VALUES, inputs=(TensorSpec("arguments", "json", (None,), 0, "array"),))
+    assert rows(saved(",a,b\n0,1,2\n"), model) == [{"a": 1, "b": 2}]
+    assert rows(saved('{"data": [1, 2], "scale": 2}'), model) == [{"data": [1, 2], "scale": 2}]
+    with pytest.raises(InvalidArgument, match="no order"):
+        rows(saved('{"b": 2, "a": 1}'), model)
+    with pytest.raises(InvalidArgument, match="--drop id"):
+        read_all(saved("id,a\n1,2\n"), model, Options(keep=("id",)))
+
+
 def test_the_keys_of_an_array_are_ordered_by_their_numbers(tmp_path):
     assert outcome(tmp_path / "in", b'{"1": 2, "0": 1, "3": 4, "2": 3}', FOUR, "json") == [[1, 2, 3, 4]]
 

@@ -98,7 +98,18 @@ def same(signature: Signature) -> Any:
 
 
 def test_every_key_is_tried() -> None:
-    for_code = {"example", "parameters", "dates", "integers", "categories", "offset", "env", "processes", "threads"}
+    for_code = {
+        "example",
+        "parameters",
+        "dates",
+        "zones",
+        "integers",
+        "categories",
+        "offset",
+        "env",
+        "processes",
+        "threads",
+    }
     for_placement = {"require", "device"}  # kept in the registry, and not in the signature
     assert {*TOP, *PORT, "inputs", "outputs", "image"} == set(model_toml._TOP_KEYS) - for_code - for_placement
     assert {*PORT, "name"} == set(model_toml._INPUT_KEYS)

@@ -22,8 +22,6 @@ def test_an_array_gets_a_row_alike_with_and_without_names(function):
     rows = entry(function)
     assert [rows.call({"b": 1, "a": 2}), rows.call([1, 2])] == [21, 21]
     assert math.isnan(rows.call({"b": 1, "a": None}))
-    assert rows.note([{"b": 1, "a": 2}, {"a": 1, "b": 2}]).endswith("as b, a and as a, b")
-    assert not rows.note([[1, 2], {"rows": [1, 2]}])
 
 
 def test_a_frame_gets_a_row_with_its_names():

@@ -17,13 +17,14 @@ from idunno.formats.detection import kind_of_name
 from idunno.models.columns import listed
 from idunno.models.options import Options
 from idunno.models.results import Block
-from idunno.models.signature import JSON, Signature, TensorSpec
+from idunno.models.signature import JSON, Column, Signature, TensorSpec
 
 LABEL: Final = "label"
 ROWS_MAX: Final = 10_000_000
 """The whole table is in memory, at about 500 bytes a row."""
 NO_HEADER: Final = "the labels are not a table with a header: name its columns, such as request and label"
-_ANY_TABLE: Final = Signature(kind="", inputs=(TensorSpec("labels", JSON, meaning="values"),), outputs=())
+_ANY_TABLE: Final = Signature("", (TensorSpec("labels", JSON, meaning="values"),), (), unions=(Column(LABEL, JSON),))
+"""With a field, names and cells lose the spaces that people type after separators."""
 _CELL_TYPES: Final = {str, int, float, bool, Decimal, type(None)}
 
 Columns = dict[str, list[Any]]

@@ -102,6 +102,8 @@ def request_of(
     if table.arrow is not None:
         return encode(table.arrow.select(names).slice(rows.start, len(rows)), signature, Options())
     if not table.is_text:
+        if not (takes_raw(signature) or column_spec(signature).names or len(signature.inputs) > 1 or len(names) == 1):
+            return _json(cells)  # the model goes by position, and refuses objects
         return _json([{name: row[name] for name in names if name in row} for row in records])
     text = io.StringIO()
     csv.writer(text, quoting=csv.QUOTE_ALL).writerows([names, *cells])

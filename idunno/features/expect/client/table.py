@@ -19,7 +19,7 @@ from idunno.connectors.registry import scheme_of
 from idunno.features.notebook.client.gate import Encode
 from idunno.formats.detection import kind_of_name
 from idunno.inputs.common import decompression
-from idunno.inputs.common.cells import is_empty, is_number
+from idunno.inputs.common.cells import is_empty, is_missing, is_number
 from idunno.inputs.common.column_matching import column_spec
 from idunno.inputs.common.rows import ArrowRows, Bad, Budget, Reader, Table, base_of
 from idunno.inputs.formats import open_by_content
@@ -27,6 +27,7 @@ from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.delimited import Delimited
 from idunno.inputs.tables.kept import NoNames
 from idunno.inputs.tables.records import head_of_text
+from idunno.inputs.tables.schemas import with_point
 from idunno.inputs.tables.sheets import Sheet
 from idunno.models import model_toml
 from idunno.models.columns import listed
@@ -134,9 +135,8 @@ def read(given: object, encode: Encode) -> ExpectedTable:
 def _open(path: str, kind: str) -> Reader:
     if Path(path).is_fifo():
         raise InvalidArgument("it is a pipe: save it as a file first")
-    want = column_spec(_ANY_TABLE, _ALL_COLUMNS)
-    if kind == "csv":
-        want = dataclasses.replace(want, names=_numbered_header(path))
+    names = _numbered_header(path) if kind == "csv" else ()
+    want = dataclasses.replace(column_spec(_ANY_TABLE, _ALL_COLUMNS), names=names, is_open=not names, is_literal=False)
     return base_of(open_by_content(path, kind, _ANY_TABLE, want, Plan()))
 
 
@@ -196,6 +196,11 @@ def _read_from(reader: Reader, first: int, last: int) -> tuple[list[Any], Any]:
         assert isinstance(reader, Delimited | Sheet)
         names = reader.used if isinstance(reader, Delimited) else reader.want.names
         rows = [row if isinstance(row, Bad) else dict(zip(names, row, strict=True)) for row in chunk.rows.rows]
+        for at, notation in reader.notations.items() if isinstance(reader, Delimited) else ():
+            good = [row for row in rows if isinstance(row, dict)]
+            if all(is_number(row[names[at]]) or is_missing(row[names[at]]) for row in good):
+                for row in good:
+                    row[names[at]] = with_point(row[names[at]], notation)
         return rows, chunk.kept
     assert isinstance(chunk.rows, Iterable)
     return list(chunk.rows), chunk.kept

@@ -120,8 +120,9 @@ def test_a_table_without_names_goes_by_place() -> None:
 
 def test_a_table_with_too_many_columns_keeps_their_names_for_the_error() -> None:
     table = pd.DataFrame({"Unnamed: 0": [0, 1], **{name: [1.0, 2.0] for name in "abcd"}})
-    kind, rows = sent(table, FOUR)
-    assert (kind, list(rows[0])) == ("jsonl", ["Unnamed: 0", "a", "b", "c", "d"])
+    file, kind = open_value(table, FOUR)
+    with file:
+        assert (kind, list(pd.read_feather(file))) == ("arrow", ["Unnamed: 0", "a", "b", "c", "d"])
 
 
 def test_missing_cells_and_other_types_are_written_as_in_a_file() -> None:

@@ -156,7 +156,7 @@ async def test_several_targets(serve, tmp_path, names):
         ("pd.DataFrame", "batch.sum(axis=1)", {"id": [7, 8], "a": [1, 2], "b": [3, 4]}, {"total": [4, 6]}),
         ("pd.DataFrame", "batch.assign(twice=2 * batch.a)", {"id": [7, 8], "a": [1, 2]}, {"twice": [2, 4]}),
         ("pd.DataFrame", "batch.score + batch.win_prob", {"score": [1, 2], "win_prob": [0, 1]}, {"expected": [1, 3]}),
-        ("pd.DataFrame", "batch.zip + '!'", {"zip": ["01067", "12"]}, {"output": ["01067!", "12!"]}),
+        ("pd.DataFrame", "batch.zip + '!'", {"zip": ["01067", "W1"]}, {"output": ["01067!", "W1!"]}),
         (
             "list[dict]",
             "[{'label': r['a'], 'n': -r['a']} for r in batch]",

@@ -63,12 +63,18 @@ def test_a_key_may_have_had_numbers_and_strings(fit):
 
 @pytest.mark.parametrize(
     ("row", "named"),
-    [({"zone": "9"}, "'9'"), ({"zone": ["7", "9"]}, "'9'"), ({"id": 1}, "km, zone")],
+    [({"zone": "9"}, "'9'"), ({"zone": ["7", "9"]}, "'9'"), ({"km": 1, "id": 1}, "zone")],
 )
 def test_what_the_vectorizer_drops_gets_a_note(fit, row, named):
     served, own = fit(RIDES)
     assert served([row]) == own([row])
     assert named in served.note
+
+
+def test_a_table_with_none_of_its_fields_is_refused(fit):
+    served, _ = fit(RIDES)
+    with pytest.raises(ValueError, match="km, zone"):
+        served("id,distance\n1,2\n", "csv")
 
 
 @pytest.mark.parametrize("header", [("Zone", "KM"), ("ZONE", "km (driven)")])
