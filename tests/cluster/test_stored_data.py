@@ -47,7 +47,7 @@ def test_input_leaves_the_disk_and_is_still_protected(cluster, client, tmp_path,
 
 
 def test_runs_of_a_schedule_get_its_retention(client):
-    client.put(b"x\n1\n", "in/a.csv")
+    client.put(b"text\n1\n", "in/a.csv")
     client.add_schedule("nightly", "echo", "sdfs:in/", output="sdfs:out/", cron="@yearly", retain="3d")
     assert 'retain = "3d"' in client.export()
     job = client.wait(client.run_schedule("nightly").job).job

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from idunno.base.errors import Incompatible, NotFound
+from idunno.base.errors import Incompatible, NotFound, PermissionDenied
 from idunno.base.ids import APPLICATION_PREFIX
 from idunno.client import compat
 from idunno.client.connection.base import Base, Deadline
@@ -62,7 +63,8 @@ class JobTarget(NamedTuple):
         upgraded. Raises Incompatible if the model could notice."""
         try:
             if set(drop) != set(keep):
-                await self.client._check_upgraded(DROP_SINCE, DROP_OPTION)
+                with suppress(PermissionDenied):  # a limited key may not ask, so the node checks the job
+                    await self.client._check_upgraded(DROP_SINCE, DROP_OPTION)
         except Incompatible:
             from idunno.jobs.datasets.pieces import may_read  # it would slow every command
 

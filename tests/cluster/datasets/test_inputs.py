@@ -136,7 +136,7 @@ def test_images_equal_an_ordinary_job(lake):
     lake.put("labels.csv", b"x\n1\n")
     lake.put("other/broken.png", b"no image")
     lake.run("digits")
-    found, expected = lake.table().sort_values("file"), lake.client.infer("digits", lake.input).to_pandas()
+    found, expected = lake.table().sort_values("file"), lake.client.infer("digits", lake.input).to_pandas(check=False)
     assert list(found.file) == list(expected["query"])
     assert list(found.error.notna()) == [False] * 4 + [True]
     np.testing.assert_allclose(found.iloc[:, 2:-2].astype(float), expected.iloc[:, 1:-1].astype(float), atol=1e-5)

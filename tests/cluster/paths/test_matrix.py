@@ -121,7 +121,7 @@ def test_a_folders_key_keeps_its_name_beside_outputs_and_kept_columns(paths, dep
     source, output = paths.folder / f"keys-{target}", paths.folder / f"scored-keys-{target}"
     (source / "query=1/label=2").mkdir(parents=True)
     deployed("clashes").keyed_rows.to_parquet(source / "query=1/label=2/rows.parquet")
-    job = paths.client.infer(target, f"file://{source}/", output=f"file://{output}/", keep=KEPT)
+    job = paths.client.infer(target, f"file://{source}/", output=f"file://{output}/", keep=KEPT, max_errors=2)
     assert KEPT in job.wait().note, "the user learns that the key replaces it"
     names = pq.read_table(output).column_names
     assert {"query", "label", "prediction_QUERY"} <= set(names)

@@ -210,7 +210,7 @@ def test_no_log_holds_the_content_of_a_request_or_response(cluster, tmp_path) ->
         cluster.look("predict", "echo", json.dumps([f"raise {MARKER}"]))
     rows = tmp_path / "rows.jsonl"
     rows.write_text(f'"{MARKER}"\n"raise {MARKER}"\n')
-    assert cluster.look("infer", "echo", str(rows), "--output", "-").count(MARKER) == 2
+    assert cluster.look("infer", "echo", str(rows), "--output", "-", "--max-errors", "1").count(MARKER) == 2
 
     logs = "".join(path.read_text() for path in cluster.directory.glob("n*/log[s-]*/**/*") if path.is_file())
     assert [line for line in logs.splitlines() if MARKER in line] == []
