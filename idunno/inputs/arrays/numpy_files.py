@@ -163,7 +163,7 @@ def _is_text(array: Array) -> bool:
     return bool(codes.max() <= sys.maxunicode)
 
 
-def _records(array: Array) -> list[object]:
+def _records(array: Array) -> list[dict[str, object]]:
     """The rows of an array with named fields."""
     names = array.dtype.names or ()
     return [dict(zip(names, row, strict=True)) for row in array.reshape(-1).tolist()]

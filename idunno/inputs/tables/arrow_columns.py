@@ -110,7 +110,7 @@ class NativeEvidence:
     def categories(self) -> tuple[str | int | float, ...]:
         return tuple(self._categories) if all(isinstance(one, str | int | float) for one in self._categories) else ()
 
-    def as_part(self, fixed: Column, rows: int, *, is_given: bool) -> Column:
+    def as_part(self, fixed: Column, rows: int) -> Column:
         """The column of a part of a table. Known categories keep their codes."""
         own, _ = self.column(rows)
         categories = tuple(dict.fromkeys(fixed.categories) | self._categories) if fixed.categories else own.categories

@@ -72,6 +72,7 @@ class Evidence:
         self._has_values = False  # not all cells are strings
         self._example = ""
         self._parses = reading.parses or (declared is not None and declared.type not in (TEXT, JSON, BYTES))
+        self._is_inferred = reading.parses and declared is None and name not in reading.markers
         self.notation = reading.notations.get(name)
         self._dates = dates.DateEvidence(declared) if declared is not None and declared.type == DATETIME else None
 
@@ -82,9 +83,12 @@ class Evidence:
                 self._dates.add(cell)
             if type(cell) is not str:
                 self._has_values = self._has_values or (cell is not None and cell == cell)
-            elif self._parses and not self.is_declared:
+            elif self._is_inferred:
                 cell = parsed(cell, self.notation)
-            elif self._parses and (found := number(cell)) is not None:
+            elif (
+                self._parses
+                and (found := number(cell if self.notation is None else with_point(cell, self.notation))) is not None
+            ):
                 cell = found
             kind = type(cell) if cell == cell else type(None)
             self.kinds[kind] += count
@@ -110,9 +114,9 @@ class Evidence:
         is_parsed = type_ == JSON and set(kinds) == {int}
         return Column(self._name, type_, "integer" if is_parsed else "", nullable=nullable), note
 
-    def as_part(self, fixed: Column, rows: int, *, is_given: bool) -> Column:
-        """The column of a part of a table: `fixed`, unless the cells need another type. `is_given`:
-        by the user, so that cells of other types are row errors. Raises InvalidArgument."""
+    def as_part(self, fixed: Column, rows: int) -> Column:
+        """The column of a part of a table: `fixed`, unless the cells need another type. A minority
+        of cells that are no numbers become row errors. Raises InvalidArgument."""
         values = self.kinds.total() - self.kinds[type(None)]
         same = replace(fixed, nullable=fixed.nullable or values < rows)
         if self._dates is not None and values:
@@ -121,9 +125,8 @@ class Evidence:
         if not values or self._declared is not None or fixed.type in (TEXT, JSON, DATE):
             return same
         fitting = self.kinds[bool] if fixed.type == "bool" else self.kinds[int] + self.kinds[float]
-        if fitting < values and not is_given:
+        if 2 * fitting < values and self._name not in self._reading.markers:
             return self.column(rows)[0]
-        same = replace(same, nullable=same.nullable or fitting < values)  # \N is a missing number
         if dtype_of(fixed) == "float64" and self.largest > _EXACT_MAX and not self.kinds[float]:
             return replace(same, type=EXACT)
         return replace(same, type="float64") if self.has_fractions else same
@@ -160,21 +163,29 @@ def value_of(cell: object, column: Column, reading: Reading) -> object:
         markers = reading.markers.get(column.name)
         if reading.parses and (cell in PANDAS_MARKERS if markers is None else cell in markers or not cell.strip()):
             return None
-    elif cell.strip().lower() in MISSING:
-        return None
-    elif (notation := reading.notations.get(column.name)) is not None:
-        if notation.is_ambiguous and may_be_grouped(cell):
+    else:
+        notation = reading.notations.get(column.name)
+        if notation is not None and notation.is_ambiguous and may_be_grouped(cell):
             raise RowError(f"holds {cell[:40]!r}, which {POINT_HINT}")
-        cell = with_point(cell, notation)
+        is_inferred = reading.parses and column.name not in reading.markers and type_ not in (DATE, DATETIME)
+        if is_inferred and isinstance(parsed(cell, notation), str):  # its dataset's other files have numbers
+            raise _misfit(cell, column)
+        if cell.strip().lower() in MISSING:
+            return None
+        cell = cell if notation is None else with_point(cell, notation)
     if type_ == TEXT:
         return cell if isinstance(cell, str) else _as_text(cell, column)
     if type_ == JSON and not column.format:
         return cell
     found = _CONVERTERS.get(type_, _as_number)(cell, column)
     if found is None:
-        what = f"the text {cell[:40]!r}" if isinstance(cell, str) else f"{cell}"[:40]
-        raise RowError(f"holds {what} in column {_shown(column)}, which has {_described(column)}")
+        raise _misfit(cell, column)
     return found
+
+
+def _misfit(cell: object, column: Column) -> RowError:
+    what = f"the text {cell[:40]!r}" if isinstance(cell, str) else f"{cell}"[:40]
+    return RowError(f"holds {what} in column {_shown(column)}, which has {_described(column)}")
 
 
 def _as_text(cell: object, column: Column) -> str:

@@ -5,7 +5,7 @@
 # Rule 2: a row with a cell that does not fit becomes a Bad.
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
 from itertools import repeat, zip_longest
 from typing import Any, Final, NamedTuple
@@ -31,7 +31,7 @@ from idunno.inputs.common.rows import (
 from idunno.inputs.tables import schemas
 from idunno.inputs.tables.frames import Frame
 from idunno.inputs.tables.schemas import Evidence, Reading
-from idunno.models.columns import listed
+from idunno.models.columns import PANDAS_MARKERS, listed
 from idunno.models.plans import Plan
 from idunno.models.signature import DATETIME, Column, Signature, takes_frame
 
@@ -73,6 +73,11 @@ class Typed(Layer):
     def adopt(self, schema: tuple[Column, ...]) -> None:
         """Read with a schema that the cells are known to fit."""
         self._schema = schema
+
+    def declare(self, names: Iterable[str]) -> None:
+        """The user gives these columns their types, so they are read like declared ones."""
+        markers = {**dict.fromkeys(names, PANDAS_MARKERS), **self._reading.markers}
+        self._reading = self._reading._replace(markers=markers)
 
     def observe(self, rows: range, evidence: dict[Name, Any]) -> int:
         """Add what these rows show to the `evidence` of each column. Returns the valid rows."""

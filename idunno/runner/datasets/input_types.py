@@ -140,14 +140,13 @@ def hold_to(reader: SplitReader, types: Types, signature: Signature, given: Mapp
     hold_parquet(reader, stored, given, kept)
     if (typed := reader.typed) is None:
         return
+    typed.declare(given)
     if rows := typed.observe(reader.rows, evidence := dict[Any, Any]()):
         _check_frame(reader, list(evidence), [column.name for column in types.frame], given)
     late = {name: replace(evidence[name].column(rows)[0], nullable=True) for name in types.empty if name in evidence}
     types = replace(types, frame=tuple(late.get(column.name, column) for column in types.frame))
     reader.schema = tuple(
-        evidence[fixed.name].as_part(fixed, rows, is_given=fixed.name in given)
-        if fixed.name in evidence
-        else replace(fixed, nullable=True)
+        evidence[fixed.name].as_part(fixed, rows) if fixed.name in evidence else replace(fixed, nullable=True)
         for fixed in _with_nulls_of_file(reader, types.frame)
     )
     for at, (column, fixed) in enumerate(zip(reader.schema, types.frame, strict=True)):

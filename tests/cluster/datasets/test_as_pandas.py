@@ -96,3 +96,12 @@ def test_files_with_different_offsets_need_a_zone(lake, deployed):
     lake.client.deploy("local", deployed / "local.py")
     lake.run("local")
     assert lake.table()["output"].tolist() == [12, 13]
+
+
+def test_a_word_among_a_datasets_numbers_is_missing_only_if_the_column_has_a_given_type(lake):
+    lake.put("a.csv", b"x\n1.5\n")
+    lake.run("cells")
+    lake.put("b.csv", b"x\n1.5\n2\nnone\n")
+    assert lake.run("cells", state="failed", max_errors=0).row_errors == 1
+    lake.run("cells", schema={"x": "float64"}, max_errors=0)
+    assert lake.table()["output"].tolist() == ["[1.5]", "[1.5]", "[2.0]", "[nan]"]

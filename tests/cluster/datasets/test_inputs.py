@@ -102,7 +102,11 @@ def test_model_without_column_names_gets_one_order_from_all_files(lake, suffix):
         lake.client.deploy("first", lake.folder / "first.py")
     for name, columns in {"a": "uv", "b": "uv", "c": "vu", "d": "uw"}.items():
         lake.put(f"{name}.{suffix}", {column: [ord(column) + 0.5] * 2 for column in columns})
-    assert [one.file for one in lake.run("first", state="failed").failed_files] == [f"d.{suffix}"]
+    report = lake.run("first", state="failed")
+    if suffix == "jsonl":  # the keys of objects have no order
+        assert "columns = [" in lake.info.reason
+        return
+    assert [one.file for one in report.failed_files] == [f"d.{suffix}"]
     assert list(lake.table().output) == [ord("u") + 0.5] * 6
 
 

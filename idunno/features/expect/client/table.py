@@ -196,8 +196,8 @@ def _read_from(reader: Reader, first: int, last: int) -> tuple[list[Any], Any]:
         assert isinstance(reader, Delimited | Sheet)
         names = reader.used if isinstance(reader, Delimited) else reader.want.names
         rows = [row if isinstance(row, Bad) else dict(zip(names, row, strict=True)) for row in chunk.rows.rows]
+        good: list[dict[str, Any]] = [row for row in rows if isinstance(row, dict)]
         for at, notation in reader.notations.items() if isinstance(reader, Delimited) else ():
-            good = [row for row in rows if isinstance(row, dict)]
             if all(is_number(row[names[at]]) or is_missing(row[names[at]]) for row in good):
                 for row in good:
                     row[names[at]] = with_point(row[names[at]], notation)
