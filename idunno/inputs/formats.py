@@ -305,7 +305,7 @@ def _open_delimited(source: _Input, file: IO[bytes]) -> Reader:
     want, added = source.want, list[Constant]()
     is_untyped = source.signature.inputs[0].type == JSON
     if is_untyped or want.constants:
-        separator, records = head_of_text(file, is_one_column=len(want.names) == 1)
+        separator, records = head_of_text(file, want.names or [str(one.name) for one in source.signature.schema])
     if want.constants:
         want, added = set_apart(want, list(want.header) or next(filter(None, records), []), is_untyped=is_untyped)
     if is_untyped:

@@ -124,13 +124,17 @@ class Notation:
         return text.replace(self.decimal, ".")
 
 
-def notation_of(cells: Iterable[str]) -> Notation | None:
-    """Whether these numbers of a semicolon file have decimal points or commas. None: they show
-    neither, or both."""
+UNKNOWN: Final = Notation(",", is_ambiguous=True)
+
+
+def notation_of(cells: Iterable[str], unclear: Notation) -> Notation:
+    """That of some numbers in a semicolon file. `unclear`: if all their marks are as in 1.500."""
     marked = {cell.strip() for cell in cells if "," in cell or "." in cell}
-    has_commas = any(map(_DECIMAL.fullmatch, marked))
-    has_points = any("," not in cell and not may_be_grouped(cell) for cell in marked)
-    return None if has_commas == has_points else Notation(",", ".") if has_commas else Notation()
+    if any("," not in cell and not may_be_grouped(cell) for cell in marked):
+        return Notation()
+    if any(_DECIMAL.fullmatch(cell) or cell.count(".") > 1 for cell in marked):
+        return Notation(",", ".")
+    return unclear if marked else UNKNOWN
 
 
 def may_be_grouped(cell: str) -> bool:

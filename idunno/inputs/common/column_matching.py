@@ -3,7 +3,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from shlex import quote
 from typing import TYPE_CHECKING, Final
@@ -83,6 +83,12 @@ class ColumnSpec:
 
     def is_text(self, index: int) -> bool:
         return self.text_mask[0] if len(self.text_mask) == 1 else self.text_mask[index]
+
+    def without(self, names: Iterable[str]) -> ColumnSpec:
+        """For a table that lacks these kept or dropped columns."""
+        lacking = set(map(fold_name, names))
+        keep, drop = (tuple(one for one in some if fold_name(one) not in lacking) for some in (self.keep, self.drop))
+        return replace(self, keep=keep, drop=drop)
 
     def numbers(self, indices: Sequence[int]) -> list[int]:
         """The positions of the columns that the model declares as numbers. `indices`: of all."""
@@ -198,6 +204,7 @@ def _features(header: Sequence[str], want: ColumnSpec) -> list[int]:
 def find_column(header: Sequence[str], name: str) -> int:
     """The position of a column that a user has named. Raises InvalidArgument."""
     found = _index_by(with_unnamed(header), str).get(name) or _index_by(header, fold_name).get(fold_name(name), [])
+    found = found or _index_by(header[:1], lambda first: fold_name(first.lstrip("# "))).get(fold_name(name), [])
     if len(found) != 1:
         what = "several columns that could be" if found else "no column"
         message = f"the input has {what} {name[:80]}: it has {listed(header, 9)}"

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import json
 import sys
-from dataclasses import replace
 from typing import Any, Final
 
-from idunno.inputs.common.column_matching import ColumnSpec, fold_name, possible_columns
+from idunno.inputs.common.column_matching import ColumnSpec, fold_name, is_text_name, possible_columns
 from idunno.models.signature import Signature, declared_columns, takes_frame
 
 INDEX: Final = "__index_level_"
@@ -19,17 +18,27 @@ def index_columns(schema: Any) -> list[str]:
     return [name for name in levels if isinstance(name, str) and name in schema.names]
 
 
+def _named_range(pandas: dict[str, Any], columns: list[str], count: int) -> dict[str, range]:
+    match pandas.get("index_columns"):
+        case [{"name": str(name), "start": int(start), "stop": int(stop), "step": int(step)}] if step:
+            if name not in columns and range(start, stop, step) == range(start, start + count * step, step):
+                return {name: range(start, stop, step)}
+    return {}
+
+
 class StoredIndex:
-    def __init__(self, schema: Any, want: ColumnSpec, signature: Signature) -> None:
+    def __init__(self, schema: Any, count: int, want: ColumnSpec, signature: Signature) -> None:
         self._pandas = schema.pandas_metadata or {}
-        stored = index_columns(schema)
+        self.range = _named_range(self._pandas, schema.names, count)
+        """pandas stores consecutive integers without a column. It has at most one item."""
+        stored = [*index_columns(schema), *self.range]
         names = [*(want.names or want.inputs), *(str(column.name) for column in declared_columns(signature))]
+        names += filter(is_text_name, stored if want.is_one_text else ())
         named = {at for some in possible_columns(stored, names).values() for at in some} if stored else ()
         self.hidden = [name for at, name in enumerate(stored) if at not in named]
         """Its columns that the model does not get."""
         hidden = {fold_name(name): name for name in self.hidden}
-        keep, drop = (tuple(one for one in some if fold_name(one) not in hidden) for some in (want.keep, want.drop))
-        self.rest = replace(want, keep=keep, drop=drop)
+        self.rest = want.without(hidden)
         """What is wanted of the other columns."""
         self.kept = [(at, hidden[fold_name(name)]) for at, name in enumerate(want.keep) if fold_name(name) in hidden]
         """Those of `hidden` that are kept, each with its position among the kept columns."""
@@ -38,8 +47,7 @@ class StoredIndex:
         # Integers without a name are only what filtering or joining has left of the row numbers.
         unnamed = [one.get("field_name") for one in self._pandas.get("columns", ()) if one.get("name") is None]
         is_leftover = len(stored) == 1 and stored[0] in unnamed and "int" in str(schema.field(stored[0]).type)
-        self._is_restored = takes_frame(signature) and want.is_literal and not named and not is_leftover
-        self.restored = stored if self._is_restored else []
+        self.restored = stored if takes_frame(signature) and not named and not is_leftover else []
         """The columns that `of` needs."""
 
     @property
@@ -50,14 +58,12 @@ class StoredIndex:
     def _metadata(self, **changes: object) -> dict[str, str]:
         return {"pandas": json.dumps(self._pandas | {"column_indexes": []} | changes)}
 
-    def of(self, table: Any, first: int, count: int) -> Any:
-        """The index of these rows, of `count` in the file. None: their positions serve as one."""
-        if self.restored:
-            return table.select(self.restored).replace_schema_metadata(self._metadata()).to_pandas().index
-        match self._pandas.get("index_columns") if self._is_restored else None:
-            case [{"name": str(name), "start": int(start), "stop": int(stop), "step": int(step)}]:
-                import pandas
-
-                whole = pandas.RangeIndex(start, stop, step, name=name)
-                return whole[first : first + len(table)] if len(whole) == count else None
-        return None
+    def of(self, table: Any) -> Any:
+        """The index of these rows. None: their positions serve as one."""
+        if self.range and self.restored:
+            return table.select(self.restored).to_pandas(ignore_metadata=True).set_index(self.restored).index
+        return (
+            table.select(self.restored).replace_schema_metadata(self._metadata()).to_pandas().index
+            if self.restored
+            else None
+        )

@@ -81,16 +81,20 @@ class Columnar(Reader):
                     # The index has no row counts, so one column is decompressed to count them.
                     first = pyarrow.ipc.open_file(content, options=pyarrow.ipc.IpcReadOptions(included_fields=[0]))
                     sizes = [first.get_batch(position).num_rows for position in range(first.num_record_batches)]
-            self._index = StoredIndex(schema, want, signature)
+            self._index = StoredIndex(schema, sum(sizes), want, signature)
             self._metadata = self._index.column_metadata
         self._starts = [0, *accumulate(sizes)]
         if not self.count():
             raise NoRows
         if len(set(schema.names)) < len(schema.names):
             raise InvalidArgument("several columns have the same name: give each a unique name")
-        self.constants = {name: scalar_of(value) for name, value in want.constants if name not in schema.names}
+        self.constants = {
+            name: scalar_of(value) for name, value in want.constants if name not in (*schema.names, *self._index.range)
+        }
         for name, value in self.constants.items():
             schema = schema.append(pyarrow.field(name, value.type))
+        for name in self._index.range:
+            schema = schema.append(pyarrow.field(name, pyarrow.int64()))
         self._schema = schema
         self.convert: Callable[[Any], Any] = lambda table: table
         """Applied to each Arrow table with the model's columns."""
@@ -115,12 +119,12 @@ class Columnar(Reader):
         self._is_flat = takes_frame(signature) or not (takes_raw(signature) or any(map(nested.get, self.used)))
         self._has_text = any(spec.type == TEXT for spec in signature.inputs)
         read = dict.fromkeys([*self.used, *self._kept, *self._index.restored])
-        self._columns = [name for name in read if name not in self.constants]
+        self._columns = [name for name in read if name not in self.constants and name not in self._index.range]
         if self._parquet is not None:
             with self._input_errors():
                 check_not_encrypted(file, self._parquet, self._stored_columns())
             if want.columnar is None and looks_like_iceberg(self._parquet):  # Delta Lake has field ids too
-                self.note = "; ".join(filter(None, (ICEBERG_NOTE, self.note)))
+                self.note = join_notes(ICEBERG_NOTE, self.note)
         self._decoded: tuple[int, list[Any]] = (0, [])  # the batches that were read last, and their first row
         self._later: Iterator[Any] | None = None  # those after them
         is_scanned = takes_frame(signature) and self._parquet is not None and self.count() > BATCH_ROWS
@@ -235,6 +239,8 @@ class Columnar(Reader):
         table = pyarrow.Table.from_batches(in_one_unit(batches)).slice(first - start, last - first)
         for name, value in self.constants.items():
             table = table.append_column(name, pyarrow.repeat(value, len(table)))
+        for name, numbers in self._index.range.items():
+            table = table.append_column(name, pyarrow.array(numbers[first:last], pyarrow.int64()))
         for row, sample in self._samples.items():
             if sample is None and first <= row < last:
                 with suppress(pyarrow.ArrowNotImplementedError):  # the row is decoded again then
@@ -246,7 +252,7 @@ class Columnar(Reader):
             return self.read(first, last, budget)
         with self._input_errors():
             table = self._table(first, last)
-            index = self._index.of(table, first, self.count())
+            index = self._index.of(table)
         used = self.convert(self.rezone_used(table.select(self.used)).replace_schema_metadata(self._metadata))
         return Chunk(range(first, first + len(table)), ArrowRows(used, index=index), self._keep(table))
 

@@ -29,8 +29,7 @@ class Constant(NamedTuple):
 def set_apart(want: ColumnSpec, header: Sequence[str], *, is_untyped: bool) -> tuple[ColumnSpec, list[Constant]]:
     """What is wanted of the file itself, and the rest."""
     values = {fold_name(name): (name, value) for name, value in want.constants if name not in header}
-    keep, drop = (tuple(name for name in names if fold_name(name) not in values) for names in (want.keep, want.drop))
-    stored = replace(want, keep=keep, drop=drop)
+    stored = want.without(values)
     if not want.names:
         unused = set(map(fold_name, want.drop if want.is_open else (*want.keep, *want.drop)))
         return stored, [Constant(sys.maxsize, *pair, True) for key, pair in values.items() if key not in unused]

@@ -10,7 +10,7 @@ from itertools import chain
 from typing import IO, Any, Final
 
 from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.cells import BOOLEANS, POINT_HINT, Notation, is_number, notation_of
+from idunno.inputs.common.cells import BOOLEANS, POINT_HINT, UNKNOWN, Notation, is_number, notation_of
 from idunno.inputs.common.column_matching import ColumnSpec
 from idunno.inputs.common.record_file import RecordFile
 from idunno.inputs.common.rows import CELLS_AT_ONCE, ArrowRows, Bad, Budget, Chunk, Table
@@ -261,7 +261,7 @@ class Delimited(RecordFile):
         is_short = len(cells) < width > 1
         if any(cells[width:]) or (is_short and (not self._layout.header or self._dialect.separator == BLANKS)):
             return f"has {len(cells)} cells, the others have {width}"
-        if is_short and not self._line.endswith(b"\n"):
+        if is_short and any(self._layout.header[len(cells) :]) and not self._line.endswith(b"\n"):
             return f"has {len(cells)} of {width} cells and no line end, so the file may be cut off: end its last line"
         return ""
 
@@ -289,8 +289,9 @@ def _notations(body: Sequence[list[str]], used: Sequence[int], want: ColumnSpec)
     """Each column's own numbers decide, or else those of all columns. Plain ones are left out."""
     numeric = (at for at in range(len(used)) if not want.is_text(at))
     cells = {at: [cell for record in body for cell in record[used[at] : used[at] + 1]] for at in numeric}
-    usual = notation_of(chain(*cells.values())) or Notation(",", is_ambiguous=True)
-    found = {at: notation_of(cells.get(at, ())) or usual for at in want.inferred}
+    shown = {notation_of(column, UNKNOWN) for column in cells.values()} - {UNKNOWN}
+    usual = shown.pop() if len(shown) == 1 else UNKNOWN
+    found = {at: notation_of(cells.get(at, ()), usual) for at in want.inferred}
     return {at: notation for at, notation in found.items() if notation != Notation()}
 
 

@@ -12,12 +12,14 @@ from itertools import pairwise
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.text import join_notes
 from idunno.inputs.common.cells import POINT_HINT, Notation, is_missing, is_number, may_be_grouped
-from idunno.inputs.common.column_matching import ColumnSpec, is_text_header, is_text_name
+from idunno.inputs.common.column_matching import ColumnSpec, bare_name, is_text_header, is_text_name
 from idunno.inputs.common.rows import HEAD_ROWS, MEMBER_BYTES_MAX
 from idunno.inputs.tables.escapes import Escapes, doubled, with_literal_backslashes
 from idunno.inputs.tables.layout import (
     SAMPLE_ROWS,
+    TITLES_MAX,
     Layout,
     below_comments,
     detect_layout,
@@ -31,6 +33,8 @@ NO_SEP: Final = "\uffff"
 BLANKS: Final = " "
 SEPARATORS: Final = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "bars", BLANKS: "blanks", NO_SEP: "lines"}
 
+_LEAST: Final = 1e-6
+"""Less than the share of one record in a sample."""
 _MALFORMED: Final = "\ufffe"
 """The only cell of a malformed line: no file has it, and the line is not empty."""
 _BACKSLASH: Final = re.compile(r'\\\\|\\(?![",;|\s])')
@@ -102,35 +106,47 @@ def detect_dialect(lines: Sequence[str], want: ColumnSpec, *, at_eof: bool) -> D
     return Detection(dialect, picked[1], sep_lines + sample.starts[first], sample.records)
 
 
-def detect_any_table(lines: Sequence[str], *, at_eof: bool, is_one_column: bool = False) -> tuple[str, list[list[str]]]:
-    """The separator and the first records, for a model that does not say which cells it expects.
-    `is_one_column`: it names one."""
+def detect_any_table(lines: Sequence[str], names: Sequence[str], *, at_eof: bool) -> tuple[str, list[list[str]]]:
+    """The separator and the first records, for a model that takes any columns. `names`: those that
+    it declares."""
     _, samples = _samples(lines, "", at_eof=at_eof)
-    shares = {one: _table_share(samples[one]) for one in "\t;,|" if one in samples}
-    separator = max(shares, key=shares.__getitem__) if any(shares.values()) else next(reversed(samples))
-    if separator == NO_SEP and BLANKS in samples and not is_one_column and _has_number_column(samples[BLANKS].records):
-        separator = BLANKS
+    declared = set(map(bare_name, names))
+
+    def fit(separator: str) -> tuple[int, float]:
+        sample, tops = samples[separator], samples[separator].records[:TITLES_MAX] if declared else ()
+        known = max((len(declared.intersection(map(bare_name, top))) for top in tops), default=0)
+        if separator == BLANKS:  # texts have them too, so they count least
+            return known, 2 * _LEAST * _has_number_column(sample.records, may_lack_name=lines[0][:1] in ' "')
+        return known, _LEAST if separator == NO_SEP else _table_share(sample)
+
+    separator = max(sorted(samples, key=f"\t;,|{BLANKS}{NO_SEP}".find), key=fit)
     return separator, _padded(samples[separator]).records
 
 
 def _table_share(sample: _Sample) -> float:
     """The share of the records that the separator divides as it does the header. A first line
-    without it is the name of the only column, unless it is plainly a title."""
+    without it is the name of the only column, unless the others are plainly a table."""
     _, width = _regularity(_padded(sample).records)
     records = sample.records[below_comments(sample.records, width) :]
     filled = [record for record in records if not is_blank(record)]
     if len(filled) > 1 and len(filled[0]) == 1 and not is_blank(records[1]):
-        has_numbers = [any(map(is_number, record)) for record in filled[1:SAMPLE_ROWS]]
-        if not any(has_numbers) or (has_numbers[0] and width < 3):
+        rows = filled[1:SAMPLE_ROWS]
+        if any(any(map(is_number, row)) for row in rows):
+            is_table = width > 2 or not any(map(is_number, rows[0]))  # else they may be decimal commas
+        else:
+            is_even = all(len(row) == width and not any(cell[:1] == " " for cell in row) for row in rows)
+            is_table = is_even and sample.dialect.separator in ",\t"  # the others also join the tags in a cell
+        if not is_table:
             return 0.0
-    return sum(1 < len(record) <= width for record in filled) / len(filled) if filled else 0.0
+    return sum(1 < len(record) <= width for record in filled) / max(1, sum(not is_blank(one) for one in sample.records))
 
 
-def _has_number_column(records: Sequence[Sequence[str]]) -> bool:
-    """Whether blanks divide the lines evenly, and set numbers apart. Texts have blanks too."""
+def _has_number_column(records: Sequence[Sequence[str]], *, may_lack_name: bool) -> bool:
+    """Whether blanks divide the lines evenly, and set numbers apart. `may_lack_name`: the first
+    line is as R and pandas print it above an index."""
     top, *rows = [record for record in records[below_comments(records, 0) :] if not is_blank(record)] or [()]
     rows = rows or [top]
-    if len(top) < 2 or {len(row) for row in rows} not in ({len(top)}, {len(top) + 1}):
+    if len(top) < 2 or {len(row) for row in rows} not in ({len(top)}, {len(top) + may_lack_name}):
         return False
     return any(all(is_number(cell) or is_missing(cell) for cell in column) for column in zip(*rows, strict=True))
 
@@ -160,14 +176,12 @@ def _samples(lines: Sequence[str], chosen: str, *, at_eof: bool) -> tuple[int, d
 
 def _padded(sample: _Sample, *, is_one_text: bool = False) -> _Sample:
     """The sample with as many cells in the rows as the header has names."""
-    records = sample.records
-    if sample.dialect.separator == BLANKS:  # numpy.savetxt writes "# " before the names
-        return replace(
-            sample, records=[[f"# {one[1]}", *one[2:]] if one[:1] == ["#"] != one else one for one in records]
-        )
-    if is_one_text and not any(len(name.split()) == 1 and is_text_name(name) for top in records[:1] for name in top):
-        return sample  # the first line may be a string with commas
-    return replace(sample, records=with_full_rows(records))
+    records, separator = sample.records, sample.dialect.separator
+    if separator in (BLANKS, "\t"):  # numpy.savetxt and gnuplot write "# " before the names
+        width = max((len(one) for one in records if one[:1] != ["#"]), default=0)
+        records = [[f"# {one[1]}", *one[2:]] if one[:1] == ["#"] and len(one) > width > 0 else one for one in records]
+    has_header = not is_one_text or any(name.isalnum() and is_text_name(name) for top in records[:1] for name in top)
+    return replace(sample, records=with_full_rows(records) if has_header and separator != BLANKS else records)
 
 
 def _sample(lines: Sequence[str], separator: str, *, at_eof: bool) -> _Sample:
@@ -352,7 +366,7 @@ def _resolve_points(sample: _Sample, layout: Layout, want: ColumnSpec) -> Layout
 
 
 def _with_note(layout: Layout, note: str) -> Layout:
-    return replace(layout, note="; ".join(filter(None, (layout.note, note))))
+    return replace(layout, note=join_notes(layout.note, note))
 
 
 def _regularity(records: Sequence[Sequence[str]]) -> tuple[float, int]:

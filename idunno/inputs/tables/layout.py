@@ -12,6 +12,7 @@ from itertools import pairwise
 from typing import Final, TypeAlias
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.text import join_notes
 from idunno.inputs.common.cells import Notation, infer_notation, is_empty, is_missing, is_number, number
 from idunno.inputs.common.column_matching import (
     ColumnMatch,
@@ -78,18 +79,18 @@ def detect_layout(records: Sequence[Record], want: ColumnSpec) -> Layout:
         given = header if want.is_literal else [name.strip() for name in header]
         header = _pad_header(given, body, width)
         if len(header) > len(given) and not header[0] and not _is_index_column([row[0] for row in body if row]):
-            warning = "; ".join(filter(None, (warning, "the first column has no name in the header and was skipped")))
+            warning = join_notes(warning, "the first column has no name in the header and was skipped")
         header = _trim_header(header, body, want)
         found = match_columns(header, want)
     last = next(i for i in reversed(range(len(records))) if not is_blank(records[i]))
     if width > 1 and any(len(record) > 1 and is_blank(record) for record in records[first:last]):
-        warning = "; ".join(filter(None, (warning, "rows without a value were given to the model like the others")))
+        warning = join_notes(warning, "rows without a value were given to the model like the others")
     numbers = [index for i, index in enumerate(found.indices) if not want.is_text(i)]
     notation = _detect_notation(body, want.numbers(found.indices))
     fraction = _valid_fraction(body, width, numbers)
     if not fraction and numbers:
         check_tokenized(header or ("",), want.inputs)
-    note = "; ".join(filter(None, (warning, found.note)))
+    note = join_notes(warning, found.note)
     has_names = bool(want.names) and header is not None
     return Layout(first, found.indices, width, notation, note, fraction, has_names, tuple(header or ()))
 
@@ -114,11 +115,10 @@ def with_full_rows(records: list[list[str]]) -> list[list[str]]:
     at, width = records.index(top), len(top)
     below = [record for record in records[at + 1 :] if not is_blank(record)]
     full = [[*record, *[""] * (width - len(record))] if record else record for record in records[at + 1 :]]
-    if any(map(is_number, top)) and not _names_with_numbers(top, full):
-        return records
-    has_full_row = any(len(record) == width for record in below)
-    has_names_below = len(below[0]) == usual and _names_with_numbers(below[0], below[1:]) if below else False
-    is_title = not has_full_row and (is_comment(top) or (has_names_below and not any(map(is_number, below[0]))))
+    if any(map(is_number, top)) and not _names_with_numbers(top, full):  # a row, which may end in a separator
+        return [*records[:at], top[:usual], *records[at + 1 :]] if is_blank(top[usual:]) else records
+    is_prose = _is_prose(top) and not _is_prose(below[0])
+    is_title = all(len(record) != width for record in below) and (is_prose or _has_names(below[0], below[1:]))
     return records if is_title else [*records[: at + 1], *full]
 
 
@@ -189,13 +189,13 @@ def _find_header(records: Sequence[Record], width: int, want: ColumnSpec) -> tup
             return start + 1, names_of(records[start]), ""
     above = _header_index(records[:start], width)
     commented = _comment_header(records[:start], width)
-    if commented is not None and (above is None or str(records[above][0]).startswith("#")):
+    if commented is not None and (above is None or is_comment(records[above])):
         return start, commented, ""
     if above is not None:
         return _skip_units(records, above, width, names_of(records[above]))
     for record in records[:start]:
         names = [name for name in names_of(record) if name]
-        if len(names) > 1 and not str(record[0]).startswith("#") and not any(map(is_number, names)):
+        if len(names) > 1 and not is_comment(record) and not any(map(is_number, names)):
             raise InvalidArgument(
                 f"the first line has {len(names)} names ({listed(names)}), the others have {width} cells: write one name "
                 "for each column"
@@ -220,7 +220,7 @@ def find_any_header(records: Sequence[Record], width: int) -> tuple[int, list[st
     """The header's index and names, for a model that does not say which columns hold numbers. It
     is the first record below any titles, unless that has numbers like the rows."""
     tops = [i for i in range(below_comments(records, width), len(records)) if not is_blank(records[i])][:TITLES_MAX]
-    untitled = [i for i in tops if not _is_title(records[i], records[i + 1 : i + 4], width)][:1]
+    untitled = [i for i in tops if not _is_title(records[i], records[i + 1 : i + SAMPLE_ROWS], width)][:1]
     for at in (*untitled, *[i for i in tops if len(records[i]) == width][:1]):
         if not any(map(is_number, records[at])) or _names_with_numbers(records[at], records[at + 1 :]):
             return at, names_of(records[at])
@@ -237,26 +237,52 @@ def below_comments(records: Sequence[Record], width: int) -> int:
 
 
 def _is_title(record: Record, below: Sequence[Record], width: int) -> bool:
-    """A spreadsheet gives a title as many cells as the table has, and R gives a header one less."""
-    names = sum(not is_empty(cell) for cell in record)
-    if len(record) not in (width, width - 1) or (names == 1 and not is_empty(record[0]) and len(record) != width):
+    """A spreadsheet gives a title as many cells as the table has, and R gives a header one less.
+    Such a record is a title only above a fuller one that is plainly the header."""
+    if len(record) not in (width, width - 1) or len(record) == 1 < width:
         return True
-    is_set_apart = any(is_blank(one) and (len(one) == width or len(record) < width) for one in below)
-    is_alone = names == 1 and not is_empty(record[0]) and width > 2
-    return is_alone or (is_set_apart and (2 * names <= width or len(record) < width))
+    own = 0 if is_comment(record) and _is_prose(record) else _filled(record)
+    at = next((at for at, one in enumerate(below[:TITLES_MAX]) if _filled(one) > own), None)
+    if at is None or is_empty(record[0]) or any(map(is_number, below[at])):
+        return False
+    if at and is_blank(below[at - 1]) and (len(below[at - 1]) == width or len(record) < width):
+        return True
+    return (own == 1 and width > 2) or (own < 2 and _has_names(below[at], below[at + 1 :]))
+
+
+def _is_prose(record: Record) -> bool:
+    """Whether it has separators, and a space after each, as a sentence has."""
+    return len(record) > 1 and all(str(cell).startswith(" ") for cell in record[1:])
+
+
+def _filled(record: Record) -> int:
+    return sum(not is_empty(cell) for cell in record)
+
+
+def _has_names(record: Record, below: Sequence[Record]) -> bool:
+    return not any(map(is_number, record)) and _names_with_numbers(record, below)
 
 
 def _names_with_numbers(record: Record, below: Sequence[Record]) -> bool:
-    """Whether a first record with numbers is a header: it has a word above a column of numbers, or
-    years above other values."""
+    """Whether a first record with numbers is a header: it has a word above a column of numbers,
+    years above other values, or evenly spaced integers such as pandas' 0, 1, 2 above decimals."""
     rows = [row for row in below[:SAMPLE_ROWS] if len(row) == len(record)]
     columns = [[cell for cell in column if not is_missing(cell)] for column in zip(*rows, strict=True)]
     pairs = [(top, column) for top, column in zip(record, columns, strict=False) if column and not is_missing(top)]
-    if any(not is_number(top) and str(top)[0] != "#" and all(map(is_number, column)) for top, column in pairs):
+    if any(not is_number(top) and all(map(is_number, column)) for top, column in pairs):
         return True
-    numbered = [(top, column) for top, column in pairs if is_number(top)]
-    has_years = any(_are_years([_as_int(cell)]) for _, column in numbered for cell in column)
-    return len(numbered) > 1 and _are_years([_as_int(top) for top, _ in numbered]) and not has_years
+    numbers = [_as_int(top) for top, _ in pairs if is_number(top)]
+    tops = [top for top in numbers if top is not None]
+    cells = [cell for top, column in pairs if is_number(top) for cell in column]
+    if not tops or None in numbers:
+        return False
+    has_decimals = 2 * sum(map(_has_decimals, cells)) > len(cells)
+    if _are_years(tops) and (len(tops) > 1 or has_decimals):
+        return 2 * sum(_are_years([_as_int(cell)]) for cell in cells) < len(cells)
+    if tops == list(range(len(tops))) and is_empty(record[0]) and [_as_int(row[0]) for row in rows[:1]] == [0]:
+        return True  # with pandas' index
+    steps = {b - a for a, b in pairwise(tops)}
+    return has_decimals and len(tops) > 2 and len(steps) == 1 and min(steps) > 0
 
 
 def names_of(record: Record) -> list[str]:
@@ -277,7 +303,7 @@ def _is_data(record: Record, width: int, want: ColumnSpec) -> bool:
 
 def _fits_header(record: Record, width: int) -> bool:
     """Whether a record can be a header: a title has one cell, the first."""
-    cells = sum(not is_empty(cell) for cell in record)
+    cells = _filled(record)
     return cells >= min(2, width) or (cells == 1 and width == len(record) == 2 and is_empty(record[0]))
 
 
@@ -287,7 +313,7 @@ def _header_index(records: Sequence[Record], width: int) -> int | None:
     above = [i for i, record in enumerate(records) if len(record) in (width, width - 1) and _fits_header(record, width)]
     blank = max((i for i, record in enumerate(records) if is_blank(record)), default=-1)
     below = [i for i in above if i > blank] or above
-    most = [i for i in below if 2 * sum(not is_empty(cell) for cell in records[i]) > width] or below
+    most = [i for i in below if 2 * _filled(records[i]) > width] or below
     return most[0] if most else None
 
 
@@ -463,7 +489,7 @@ def text_header_index(records: Sequence[Record]) -> int:
     width = _width(records)
     first = next(i for i, record in enumerate(records) if not is_blank(record))
     for i, record in enumerate(records[:TITLES_MAX]):
-        if _fits_header(record, width) and not str(record[0]).startswith("#"):
+        if _fits_header(record, width) and not is_comment(record):
             has_names = len(record) in (width, width - 1) and any(is_text_name(str(cell)) for cell in record)
             return i if has_names and not any(map(is_number, record)) else first
     return first

@@ -16,6 +16,7 @@ from operator import itemgetter, methodcaller
 from typing import Any, Final
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.text import join_notes
 from idunno.base.toml_writer import toml_value
 from idunno.inputs.common.column_matching import (
     ColumnSpec,
@@ -113,7 +114,7 @@ class Objects:
                 )
             self._by_input = False
             self.keys, note = _select_keys(records, self._fields, want)
-            self.note = "; ".join(filter(None, (self.note, note)))
+            self.note = join_notes(self.note, note)
         self._get = itemgetter(*self.keys)
         keys = frozenset(self.keys)
         complete = [record for record in records if record.keys() >= keys]

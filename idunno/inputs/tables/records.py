@@ -113,7 +113,7 @@ def _used(
     raise InvalidArgument("--drop leaves no column for the model")
 
 
-def head_of_text(file: IO[bytes], *, is_one_column: bool = False) -> tuple[str, list[list[str]]]:
+def head_of_text(file: IO[bytes], names: Sequence[str] = ()) -> tuple[str, list[list[str]]]:
     """As `detect_any_table`. `file` stays where it is."""
     lines, is_whole, _ = read_head(file)
-    return detect_any_table(list(map(decode_sample, lines)), at_eof=is_whole, is_one_column=is_one_column)
+    return detect_any_table(list(map(decode_sample, lines)), names, at_eof=is_whole)

@@ -10,6 +10,7 @@ from itertools import islice
 from typing import IO, Any, Final
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.text import join_notes
 from idunno.inputs.common.cells import Notation, is_number
 from idunno.inputs.common.column_matching import ColumnSpec
 from idunno.inputs.common.decompression import DOCUMENT_BYTES_MAX, read_all
@@ -35,13 +36,13 @@ class Sheet(RowList):
         sheets = _read_sheets(content)
         name, grid, layout, want = _choose_sheet(dict(islice(sheets.items(), 1)) if is_first else sheets, want_of)
         if len(sheets) > 1 and want.is_untyped:
-            layout = replace(layout, note="; ".join(filter(None, (layout.note, f"only the sheet {name} was read"))))
+            layout = replace(layout, note=join_notes(layout.note, f"only the sheet {name} was read"))
         self.note, self.want = layout.note, want
         # A user may have touched the last cell that a sheet can have.
         end = next(i for i in range(len(grid.records), 0, -1) if not is_blank(grid.records[i - 1]))
         records = grid.records[layout.first : end]
         if not want.is_literal and grid.fill_merged(layout):
-            self.note = "; ".join(filter(None, (self.note, "merged cells were repeated in each of their rows")))
+            self.note = join_notes(self.note, "merged cells were repeated in each of their rows")
         _check_zeros(content, name, grid, layout, want)
         rows: list[list[object] | Bad] = []
         text_mask = [want.is_text(i) or want.is_untyped for i in range(len(layout.indices))]

@@ -146,7 +146,7 @@ def row_labels(result: Any, given: Any) -> Array | None:
         return np.asarray(index) if index.dtype.kind == "i" else None
     if given.is_unique:
         return np.asarray(given.get_indexer(index))
-    if index.names == given.names and len(index) == len(given) and not index.equals(given):
+    if not index.equals(given) and index.value_counts().to_dict() == given.value_counts().to_dict():
         raise InvalidOutput("the outputs are in another order, and the input's index has duplicates: keep its order")
     return None
 

@@ -75,8 +75,7 @@ def open_table(path: str, piece: Piece, signature: Signature, options: Options, 
     if want.is_open:  # a key of the input's own path that is here only to be kept must not reach the model
         needed = set(map(fold_name, (*piece.optional, *(str(one.name) for one in declared_columns(signature)))))
         copied = set(map(fold_name, piece.outer)) - needed
-        keep, drop = (tuple(one for one in some if fold_name(one) not in copied) for some in (want.keep, want.drop))
-        want = replace(want, keep=keep, drop=drop)
+        want = want.without(copied)
         partition = {key: one for key, one in partition.items() if fold_name(key) not in copied}
     constants = tuple(
         (key, value.text if isinstance(value, TypedText) and not is_parquet else value)
@@ -118,8 +117,7 @@ def _open_with_gaps(path: str, piece: Piece, signature: Signature, want: ColumnS
     except MissingColumns as error:
         lacking = error.features or [error.kept]
         if error.kept in (*want.keep, *want.drop):
-            keep, drop = (tuple(name for name in names if name != error.kept) for names in (want.keep, want.drop))
-            want = replace(want, keep=keep, drop=drop)
+            want = want.without([error.kept])
         elif len(lacking) >= len(want.names) or dict(want.constants).keys() & lacking:
             raise
         elif required := [name for name in lacking if name not in piece.optional]:

@@ -10,6 +10,7 @@ import xlsxwriter
 from msgspec.structs import replace
 from pandas.testing import assert_frame_equal
 
+import idunno
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.common import record_file, text_head
 from idunno.inputs.tensors.feeds import feeds
@@ -66,6 +67,23 @@ def test_seeded_tables(saved):
         ("full name\nAnn Lee\nBob Ray\n", {}),
         ("day,north,ferry\n1,5,7\n" + "2,6\n" * 20, {}),
         ("day,north,ferry\n" + "2,6\n" * 20, {}),
+        ("sales date\n4 Mar 2026\n5 Mar 2026\n", {}),
+        ("0,1,2,label\n1.5,2.5,3.5,cat\n", {}),
+        ("sample,400,402,404\ns1,0.1,0.2,0.3\n", {}),
+        (",0\n0,hello\n1,again\n", {}),
+        (",0,1\n0,1.5,2.5\n", {}),
+        ("name,2019\nann,1.5\n", {}),
+        ("country,2019,2020\nDE,1950,5\nFR,3,4\n", {}),
+        ("id,text,,\nx,hello,,\n,,,\ny,hi,,\nz,yo,,\n", {}),
+        ("#,name,note\n1,a\n2,b\n", {}),
+        ("a,b,\n1,2\n3,4", {}),
+        ("1,2,\n3,4\n5,6\n", {"header": None, "usecols": [0, 1]}),
+        ("Sales\nname,city,job\nann,rome,x\nbob,paris,y\n", {"skiprows": 1}),
+        ("My report,\nname,n\nann,1\nbob,2\n", {"skiprows": 1}),
+        ("Report:,Sales,\nDate:,today,\n,,\nname,n,m\nann,1,2\n", {"skiprows": 3}),
+        ("Exported by Foo, Inc., Berlin\nname,city\nann,rome\nbob,paris\n", {"skiprows": 1}),
+        ("# created by x, y\na,b\n1,2\n3,4\n", {"skiprows": 1}),
+        ("a;b\n1;1.234.567\n2;3\n", {"sep": ";", "decimal": ",", "thousands": "."}),
         ("picks\tn\n1,3\t1\n2\t2\n", {"sep": "\t"}),
         ("name age score\nann 3 4.5\nbob 5 6\n", {"sep": " "}),
         ("a;b;c\n1,5;1,3;x\n2;1,2,4;y\n", {"sep": ";", "decimal": ","}),
@@ -83,7 +101,17 @@ def test_layouts(saved, content, options):
 
 def test_each_column_of_a_semicolon_file_has_its_own_decimal_mark(saved):
     assert rows(saved("a;b\n1,2;3.5\n1.000;3.125\n")) == [{"a": 1.2, "b": 3.5}, {"a": 1000, "b": 3.125}]
-    assert "thousands" in rows(saved("a;b\n1.500;1\n"))[0].error
+    for content in ("a;b\n1.500;1\n", "a;b\n" + "1,5;1\n" * 1200 + "2;1.125\n"):
+        assert "thousands" in rows(saved(content))[-1].error
+
+
+def test_declared_names_decide_the_separator(saved):
+    model = replace(VALUES, schema=(Column("product name", "text"),))
+    assert rows(saved("product name\niPhone 12\n"), model) == [{"product name": "iPhone 12"}]
+
+
+def test_a_sentence_with_a_comma_is_no_header_above_short_rows(tmp_path):
+    assert "" not in outcome(tmp_path / "in", b"Thanks for the tip, comment\nfoo bar\nbaz qux\n", TEXT)
 
 
 def test_declared_columns_are_read_as_their_types(saved):
@@ -124,8 +152,9 @@ def test_a_stored_index_is_the_index(tmp_path, table):
     assert_frame_equal(frame(path), pd.read_parquet(path))
 
 
-def test_a_stored_index_can_be_named_and_kept(tmp_path):
-    TABLE.drop(columns="at").set_index("customer").to_parquet(path := tmp_path / "t")
+@pytest.mark.parametrize("index", [pd.Index([90, 30, 11]), pd.RangeIndex(90, 93)])
+def test_a_stored_index_can_be_named_and_kept(tmp_path, index):
+    pd.DataFrame({"x": 1.5}, index.rename("customer")).to_parquet(path := tmp_path / "t")
     assert rows(path)[0] == {"x": 1.5}
     assert outcome(tmp_path / "in", path.read_bytes(), signature(port((None, 1))))[0] == [1.5]
     assert outcome(
@@ -137,6 +166,23 @@ def test_a_stored_index_can_be_named_and_kept(tmp_path):
     for options in (Options(keep=("Customer", "x")), Options(keep_all=True)):
         (chunk,) = read_all(path, FRAME, options)
         assert (list(frame_of([chunk])), chunk.kept.to_pylist()[0]) == (["x"], {"customer": 90, "x": 1.5})
+
+
+def test_a_text_model_finds_its_column_in_the_index(tmp_path):
+    assert outcome(tmp_path / "in", pd.DataFrame({"n": [1]}, pd.Index(["aa"], name="text")).to_parquet(), TEXT) == [
+        "aa"
+    ]
+
+
+@pytest.mark.slow
+def test_new_outputs_for_an_index_with_duplicates_keep_their_order(tmp_path):
+    code = "import pandas as pd\ndef predict(batch: pd.DataFrame): return pd.Series(batch['x'].to_numpy() * 2)"
+    (tmp_path / "m.py").write_text(code)
+    assert idunno.load(tmp_path / "m.py").predict(pd.DataFrame({"x": [3, 1, 2]}, list("aab")))["output"].tolist() == [
+        6,
+        2,
+        4,
+    ]
 
 
 def test_an_estimator_of_an_array_of_objects_goes_by_position(saved):
