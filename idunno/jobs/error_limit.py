@@ -3,12 +3,8 @@
 from __future__ import annotations
 
 import re
-from typing import Final
 
 from idunno.base.errors import InvalidArgument
-
-LIMIT_SINCE: Final = 12
-"""The state machine version from which a job that is no dataset job has a limit."""
 
 
 def errors_allowed(limit: int | str, rows: int) -> int:

@@ -99,6 +99,7 @@ class Base:
         self.session = session
         self._file_client = files
         self._timeout_s = timeout_s
+        self._error_limits: dict[str, str] = {}  # of the latest jobs that it has submitted, oldest first
 
     @property
     def file_client(self) -> FileClient:

@@ -27,7 +27,7 @@ from idunno.client.files.remote import local_copy
 from idunno.client.files.sources import local_path
 from idunno.client.jobs.connectors import Source, source_of, target_of
 from idunno.client.jobs.control import FINISHED, HasId, id_of, input_name, next_state, whole_id
-from idunno.client.jobs.results import UNCHECKED, JobResults, with_failures
+from idunno.client.jobs.results import LIMITS_KEPT, UNCHECKED, JobResults, judged, with_failures
 from idunno.client.jobs.saving import is_input_of, save
 from idunno.client.jobs.targets import JobTarget, job_target
 from idunno.client.serving.documents import FILE_COLUMN, TEXT_COLUMN, documents_of, pack_documents
@@ -373,6 +373,9 @@ class Jobs(Base):
             if stored is None:
                 await discard(self, name, error)
             raise
+        self._error_limits[job] = limit
+        if len(self._error_limits) > LIMITS_KEPT:
+            del self._error_limits[next(iter(self._error_limits))]
         await join_trace(self.session, job)
         return Job(self, info, index_of(data), source)
 
@@ -461,7 +464,7 @@ class Jobs(Base):
                 info = await next_state(self, info, deadline)
             else:
                 info = await datasets.next_state(self, info, deadline, loop.time() - began_s)
-        finished = await with_failures(self, info, deadline)
+        finished = await with_failures(self, judged(self, info), deadline)
         if check:
             check_succeeded(finished, UNCHECKED)
         return finished.with_results(lambda: self.results(info.job, check=False))

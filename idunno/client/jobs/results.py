@@ -28,6 +28,7 @@ from idunno.client.jobs.result_parts import blocks_of, in_batches, lines_of, run
 from idunno.client.serving.failures import FinishedJob, by_reason, check_succeeded, errors_in
 from idunno.client.serving.signatures import stored_signature
 from idunno.client.tables.formats import JSON_LINES, new_table
+from idunno.jobs.error_limit import excess
 from idunno.jobs.pipeline import common_labels
 from idunno.models import options
 from idunno.models.results import Block
@@ -57,6 +58,8 @@ tasks."""
 FILES_SEARCHED: Final = 16
 SEARCHED_BYTES_MAX: Final = 16 * 1024 * 1024
 """The limit for all of those files together. It takes a second over a slow line."""
+LIMITS_KEPT: Final = 10_000
+"""A client remembers the `max_errors` of so many jobs."""
 UNCHECKED: Final = "; check=False gives its results without this error"
 
 type Part = tuple[OutputInfo, IO[bytes] | None]
@@ -102,7 +105,7 @@ class JobResults:
         """With `check`, raises ModelFailed unless the finished job has succeeded."""
         if not self.check:
             return
-        info = info or await self.client._call(GET_JOB, GetJob(self.job))
+        info = judged(self.client, info or await self.client._call(GET_JOB, GetJob(self.job)))
         if info.state != "success":
             check_succeeded(await with_failures(self.client, info, self.client._deadline()), UNCHECKED)
 
@@ -249,6 +252,13 @@ async def fetch_part(client: Base, part: OutputInfo, deadline: Deadline) -> IO[b
         file.close()
         raise
     return file
+
+
+def judged(client: Base, info: JobInfo) -> JobInfo:
+    """A cluster that is not yet upgraded stores no `max_errors`, so the submitter applies it."""
+    limit = client._error_limits.get(info.job)
+    why = limit and info.state == "success" and excess(limit, info.errors, info.queries)
+    return msgspec.structs.replace(info, state="failed", reason=why) if why else info
 
 
 async def with_failures(client: Base, info: JobInfo, deadline: Deadline) -> FinishedJob:

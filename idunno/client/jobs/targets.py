@@ -14,7 +14,7 @@ from idunno.client import compat
 from idunno.client.connection.base import Base, Deadline
 from idunno.client.serving.failures import check_deployed
 from idunno.client.serving.signatures import stored_signature
-from idunno.jobs.datasets.spec import DROP_OPTION, DROP_SINCE
+from idunno.jobs.datasets.spec import STRICT_SINCE, drop_option
 from idunno.jobs.pipeline import Pipeline, Step, params_by_step
 from idunno.models import parameters
 from idunno.models.signature import Signature, declared_columns
@@ -64,7 +64,7 @@ class JobTarget(NamedTuple):
         try:
             if set(drop) != set(keep):
                 with suppress(PermissionDenied):  # a limited key may not ask, so the node checks the job
-                    await self.client._check_upgraded(DROP_SINCE, DROP_OPTION)
+                    await self.client._check_upgraded(STRICT_SINCE, drop_option(keep))
         except Incompatible:
             from idunno.jobs.datasets.pieces import may_read  # it would slow every command
 

@@ -30,6 +30,8 @@ INTERVAL_SHARE: Final = 0.02
 HELD_S: Final = 300.0
 """For so long a poll is always open, and the end is noticed at once. Later the client sleeps,
 because it greets the node every second while a request is open (client/connection/watch.py)."""
+_DEFAULTS: Final = {"escape_formulas": True, "delete": None}
+"""The other options of dataset jobs are not given if they are false or empty."""
 
 
 def spec_of(
@@ -63,7 +65,7 @@ def spec_of(
         "output": canonical(output),
         "keep": options.columns(keep),
         "drop": options.columns(drop),
-        "delete": True if delete is None else delete,
+        "delete": delete is not False,  # With False, a node of 0.8.0 would refuse every Delta input.
         "refuses_deletion": delete is None,
         "names": options.checked_names(names),
         "params": options.decode(options.encode(options.Options(dict(params or {})))).params,
@@ -95,7 +97,7 @@ def _input_url(data: object) -> str:
 def refuse_options(given: Mapping[str, object]) -> None:
     """For an ordinary job. Raises InvalidArgument if one of these differs from its default."""
     for name, value in given.items():
-        if bool(value) != (name == "escape_formulas") or (name, value) == ("delete", False):
+        if value != _DEFAULTS[name] if name in _DEFAULTS else value:
             raise InvalidArgument(f"`{name}` is only for dataset jobs: give `output` as {FOLDERS}")
 
 

@@ -9,8 +9,10 @@ from typing import Any, TypedDict, Unpack
 import msgspec
 from msgspec.structs import replace
 
+from idunno.base.errors import Incompatible
 from idunno.client import compat
 from idunno.client.connection.base import Base, log, new_request
+from idunno.client.jobs.targets import job_target
 from idunno.features.datasets.client import check_supported, spec_of
 from idunno.features.schedules.api import (
     ACCEPT_SCHEDULE,
@@ -81,7 +83,13 @@ class Schedules(Base):
         >>> await cluster.add_schedule("day", "iris", "sdfs:in/", output="sdfs:out/", cron="@daily")
         """
         spec = ScheduleSpec(name=name, dataset=spec_of(model, data, output, **options), cron=cron, time_zone=time_zone)
-        return await put_schedule(self, continuing(spec, await self.schedules()))
+        spec = continuing(spec, await self.schedules())
+        try:
+            return await put_schedule(self, spec)
+        except Incompatible:
+            target, run = await job_target(self, model, self._deadline()), spec.dataset
+            drop = await target.supported_drop(run.keep, run.dropped)
+            return await put_schedule(self, replace(spec, dataset=replace(run, drop=drop)))
 
     async def schedules(self) -> list[ScheduleInfo]:
         """List your schedules with their last and next runs. Admins see all.
@@ -137,11 +145,15 @@ class Schedules(Base):
 
 def continuing(spec: ScheduleSpec, stored: Sequence[ScheduleSpec]) -> ScheduleSpec:
     """A schedule of 0.8.0 or earlier hides its kept columns and deletes results without an option
-    for either. It goes on so when it is declared again, until `keep` or `drop` changes."""
+    for either. Each stays when the same job is declared again, until its options change."""
     new, old = spec.dataset, next((one.dataset for one in stored if one.name == spec.name), None)
-    if old is None or old.drop is not None or set(new.keep) != set(old.keep) or new.drop not in ((), new.keep):
+    if old is None or (old.model, old.input, old.output) != (new.model, new.input, new.output):
         return spec
-    return replace(spec, dataset=replace(new, drop=None, refuses_deletion=new.refuses_deletion and not old.delete))
+    if old.drop is None and set(new.keep) == set(old.keep) and set(new.dropped) in (set(), set(new.keep)):
+        new = replace(new, drop=None)
+    if old.has_old_deletion and new.delete:
+        new = replace(new, refuses_deletion=None)
+    return replace(spec, dataset=new)
 
 
 async def put_schedule(client: Base, spec: ScheduleSpec) -> ScheduleInfo:

@@ -55,13 +55,8 @@ class Guard:
         ones that `--keep-history` leaves, would not form one table with this run's."""
         last, selection = self._last, self._selection
         outside = sum(not all(selection.takes(file.name) for file in part.inputs) for part in self._done)
-        if outside and self._inputs.delta is not None:
-            gone = {file.name for part in self._done for file in part.inputs} - self._inputs.listed
-            if moved := sorted(name for name in gone if not selection.matches(name) and selection.covers(name)):
-                raise InvalidArgument(
-                    f"Delta Lake has replaced {listed(moved)}, which --include or --exclude leaves out, so rows could "
-                    "get two results: select with --where"
-                )
+        if outside and self._spec.delete:
+            self._check_left_out()
         if outside or (self._done and self._spec.keep_history and not self._spec.all):
             results = f"the {sum(part.rows for part in self._done):,} earlier results"
             if changed := changed_options(last.options, manifest.options):
@@ -78,6 +73,20 @@ class Guard:
                 f"their Delta table: {ELSEWHERE}"
             )
         return f"earlier results outside the selection stay as they are (parts: {outside:,})" if outside else ""
+
+    def _check_left_out(self) -> None:
+        """The rows of a file that is gone may now be in a selected one, while its results stay."""
+        selection, is_delta = self._selection, self._inputs.delta is not None
+        gone = {file.name for part in self._done for file in part.inputs if file.name not in part.replaced}
+        # Old partitions expire, so --delete with --where accepts that, as stored schedules must.
+        is_strict = self._spec.refuses_deletion and not is_delta
+        gone = {name for name in gone - self._inputs.listed if is_strict or selection.covers(name)}
+        if moved := sorted(name for name in gone if not selection.takes(name)):
+            advice = "select that too and add --delete to delete its results, or give --no-delete to keep them"
+            raise InvalidArgument(
+                f"the input no longer has {listed(moved)}, which the selection leaves out, so rows could get two "
+                f"results: {'select with --where' if is_delta else advice}"
+            )
 
     def check_losses(self, planned: Manifest, earlier: Earlier) -> str:
         """A note on the history that goes for a reason. Raises InvalidArgument if a good result
@@ -197,13 +206,13 @@ def _rewrite_cause(part: Part, earlier: Earlier) -> str:
 
 def changed_options(before: Mapping[str, Any], now: Mapping[str, Any]) -> list[str]:
     """The options that keep earlier parts from staying beside new ones. Types that only the model
-    sees may change, as many errors advise."""
+    sees may change, and so may `--per-file`, as many errors advise."""
     before, now = _of_table(before), _of_table(now)
     return sorted(name for name in before | now if before.get(name) != now.get(name))
 
 
 def _of_table(options: Mapping[str, Any]) -> dict[str, Any]:
-    shown = {**options, "delta_columns": None}
+    shown = {**options, "delta_columns": None, "per_file": None}
     match options:
         case {"hive_keys": list(typed), "schema": dict(schema), "keep": list(keep), "keep_all": keep_all}:
             keys = sorted(str(key).rpartition(": ")[0] for key in typed)

@@ -18,6 +18,7 @@ from idunno.jobs.datasets.selection import Selection
 from idunno.jobs.datasets.spec import DatasetNote, DatasetReport, DatasetSpec, FailedFile
 from idunno.jobs.error_limit import excess
 from idunno.jobs.store import Entry
+from idunno.models.columns import listed
 
 LIST_BYTES_MAX: Final = 10_000
 """The ledger keeps a report, which has three such lists at most."""
@@ -111,14 +112,21 @@ def _recent(manifest: Manifest) -> list[Part]:
 def excess_errors(manifest: Manifest, spec: DatasetSpec) -> str:
     """Why row errors fail the run; "" if they do not. A long history must not hide a bad night, and
     neither must a selection, unless no reader sees the parts of that night, as in a Delta table."""
-    parts = _recent(manifest)
-    if not manifest.is_delta:
-        going = {
-            part.name for part in obsolete_parts(manifest, Selection(spec, manifest.pulled_in), delete=spec.delete)
-        }
-        parts = [part for part in manifest.parts if part.is_recent and part.state == "done" and part.name not in going]
-    why = excess(spec.max_errors or 0, sum(part.row_errors for part in parts), sum(part.rows for part in parts))
-    return why and f"{why}: see the column `error`, and correct their files, use --retry-errors, or raise the limit"
+    selection = Selection(spec, manifest.pulled_in)
+    going = {part.name for part in obsolete_parts(manifest, selection, delete=spec.delete)}
+    parts = [part for part in manifest.parts if part.is_recent and part.state == "done" and part.name not in going]
+    parts = [part for part in parts if not (part.is_orphan and manifest.is_delta)]
+    bad = [part for part in parts if part.row_errors]
+    if not (why := excess(spec.max_errors or 0, sum(part.row_errors for part in bad), sum(one.rows for one in parts))):
+        return ""
+    advice = "correct their files, use --retry-errors, or raise the limit"
+    if left := [file.name for part in bad for file in part.inputs if part.is_orphan or not selection.takes(file.name)]:
+        advice = (
+            f"raise the limit, or select {listed(list(dict.fromkeys(left)))} too, which this run leaves out: correct "
+            "what has failed, use --retry-errors, or --delete for what is gone"
+        )
+    # A failed run commits nothing to a Delta table, so only the part's own file has the reasons.
+    return f"{why}: see the column `error` of {spec.output}{bad[0].name}, and {advice}"
 
 
 def with_notes(report: DatasetReport, manifest: Manifest) -> DatasetReport:

@@ -13,9 +13,9 @@ NOTES_SHOWN: Final = 5
 COPIES_SINCE: Final = 9
 """The state machine version from which runs copy rows of earlier parts, group small tables, and
 continue a Delta output that was compacted."""
-DROP_SINCE: Final = 12
-"""The state machine version from which no node hides the kept columns from a model."""
-DROP_OPTION: Final = "naming other columns in --keep than in --drop"
+STRICT_SINCE: Final = 12
+"""The state machine version from which no node hides the kept columns from a model, deletes results
+unasked, or ignores the failed rows of an ordinary job."""
 _IN_VERSION_7: Final = frozenset(
     {"model", "input", "output", "keep", "keep_all", "column", "params", "format", "escape_formulas", "schema"}
     | {"per_file", "batch_size", "all", "retry_errors", "dry_run", "delete", "share_results", "retain"}
@@ -45,7 +45,7 @@ class DatasetSpec(msgspec.Struct, AsDataclass, frozen=True, kw_only=True, omit_d
     retry_errors: bool = False
     dry_run: bool = False
     delete: bool = True  # parts whose inputs are gone
-    refuses_deletion: bool = False  # the user has not chosen `delete`, so a run that needs it is refused
+    refuses_deletion: bool | None = None  # the user has not chosen `delete`; None: 0.8.0 or earlier wrote this
     share_results: bool = False  # more users may read the output than the input
     retain: str = ""  # how long the finished job is kept, as in "7d"; "": as the cluster says. Its output stays
     max_errors: int | str | None = None  # more row errors fail the run: a count, or a share as in "0.5%"; None: 0
@@ -61,17 +61,31 @@ class DatasetSpec(msgspec.Struct, AsDataclass, frozen=True, kw_only=True, omit_d
         return self.keep if self.drop is None else self.drop
 
     @property
+    def has_old_deletion(self) -> bool:
+        """Whether `delete` is from 0.8.0 or earlier, where it was the default."""
+        return self.delete and self.refuses_deletion is None
+
+    @property
     def selection_options(self) -> list[str]:
         """The names of those that are given."""
         return [f"--{name}" for name in ("include", "exclude", "where") if getattr(self, name)]
 
 
+def drop_option(keep: tuple[str, ...]) -> str:
+    """What needs STRICT_SINCE if the dropped columns are not the kept ones."""
+    if not keep:
+        return "--drop without --keep"
+    return f"giving the model its kept columns (add --drop {','.join(keep)} to hide them, and no others)"
+
+
 def newest_option(spec: DatasetSpec) -> tuple[int, str] | None:
     """An option in use that older nodes would ignore, after the state machine version it needs."""
     if set(spec.dropped) != set(spec.keep):
-        return DROP_SINCE, DROP_OPTION
-    if (spec.include or spec.exclude) and spec.delete and spec.drop is not None:  # 0.8.0 deletes what they leave out
-        return DROP_SINCE, "--include or --exclude without --no-delete"
+        return STRICT_SINCE, drop_option(spec.keep)
+    if (
+        (spec.include or spec.exclude) and spec.delete and not spec.has_old_deletion
+    ):  # 0.8.0 deletes what they leave out
+        return STRICT_SINCE, "--include or --exclude without --no-delete"
     if spec.check_paths:
         return COPIES_SINCE, "--check-paths"
     return (8, option) if (option := option_of_version_8(spec)) else None

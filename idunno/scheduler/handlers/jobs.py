@@ -24,8 +24,7 @@ from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import JobRecord, TaskRecord
 from idunno.coordinator.state_machine.state.ledger import FINISHED
 from idunno.formats.members import SHARD
-from idunno.jobs.datasets.spec import DROP_OPTION, DROP_SINCE
-from idunno.jobs.error_limit import LIMIT_SINCE
+from idunno.jobs.datasets.spec import STRICT_SINCE, drop_option
 from idunno.models import options
 from idunno.scheduler.api.applications import GET_PIPELINE, FoundPipeline, GetPipeline
 from idunno.scheduler.api.calls import (
@@ -139,7 +138,7 @@ class JobCalls(Handlers):
             kept_ms=request.kept_ms,
             # The error file of an OpenAI batch is made from its input.
             drops_input=is_upgraded and options.decode(request.options).batch is None,
-            max_errors=request.max_errors if machine.roster.machine_version >= LIMIT_SINCE else "",
+            max_errors=request.max_errors if machine.roster.machine_version >= STRICT_SINCE else "",
         )
         await self._cluster.propose(command, actor=call.actor, request=request.job, timeout_s=left_s(call))
         return await self._read(call, request.job)
@@ -233,9 +232,11 @@ class JobCalls(Handlers):
             version = 0
             steps = (replace(step, version=_kept_version(machine, record, *step.key)) for step in pipeline.steps)
             pipeline = replace(pipeline, steps=tuple(steps))
-        response = Outputs(self._info(machine, record), found, more, record.options, version)
+        chosen = options.decode(record.options)
+        readable = options.encode(replace(chosen, drop=chosen.keep))  # A client of 0.8.0 refuses the field `drop`.
+        response = Outputs(self._info(machine, record), found, more, readable, version)
         response = replace(response, application=pipeline)
-        if request.columnar or self._converter is None or not options.decode(record.options).columnar:
+        if request.columnar or self._converter is None or not chosen.columnar:
             return response
         converted = await self._converter.convert(record.job, found, left_s(call))
         return msgspec.structs.replace(response, outputs=converted, more=more or len(converted) < len(found))
@@ -261,7 +262,7 @@ def supported_options(machine: ClusterStateMachine, encoded: bytes) -> bytes:
     needs them, InvalidArgument."""
     chosen = options.decode(encoded)
     if set(chosen.drop) != set(chosen.keep):
-        machine.roster.require_version(DROP_SINCE, DROP_OPTION)
+        machine.roster.require_version(STRICT_SINCE, drop_option(chosen.keep))
     if chosen.names:
         machine.roster.require_version(8, "naming the columns of an input")
     if machine.roster.machine_version >= 6:

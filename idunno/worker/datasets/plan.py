@@ -78,10 +78,12 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
         return done
     staged = await offload(lambda: manifests.staged_files(output.values()))
     has_work = plan.splits or plan.report.deleted or plan.report.failed or staged or _knows_more(plan.manifest, last)
-    if found.is_settled and not has_work and not await offload(lambda: outcome.excess_errors(plan.manifest, spec)):
+    if found.is_settled and not has_work:
         report = await offload(lambda: outcome.with_notes(plan.report, plan.manifest))
         return replace(done, report=msgspec.json.encode(report))
-    if last is not None and found.has_succeeded and plan.report.scored:
+    # A run that only tidies up repeats the last one's notes, but must not judge its errors again.
+    has_errors = any(part.is_recent and part.row_errors for part in plan.manifest.parts)
+    if last is not None and found.has_succeeded and (plan.report.scored or plan.report.failed or has_errors):
         plan = plan._replace(manifest=await offload(lambda: manifests.none_recent(plan.manifest, last)))
     await check_gone(run, plan.manifest, planner.dropped)
     await run.output.delete([*staged, *filter(None, [output.get(SUCCESS)])])

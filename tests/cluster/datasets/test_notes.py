@@ -13,6 +13,7 @@ from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import OneHotEncoder
 
 import idunno
+from idunno.scheduler.api.calls import OUTPUTS, JobRequest, Submit
 
 pytestmark = pytest.mark.cluster
 
@@ -58,7 +59,10 @@ def test_too_many_errors_of_one_night_fail_every_run_until_they_are_corrected(la
         report = lake.run(max_errors=limit, state="failed")
         assert (report.row_errors, report.notes[0].examples, "_SUCCESS" in lake.files()) == (1, ["b.csv"], False)
     lake.run(max_errors="25%")
-    lake.run(max_errors=0, state="failed")
+    before = lake.files()
+    assert (lake.run(max_errors=0).row_errors, lake.files()) == (1, before)
+    (lake.input / "a.csv").unlink()
+    assert lake.run(max_errors=0).deleted
     lake.put("b.csv", {"x": [1, 2], "z": 0})
     assert not lake.run(max_errors=0).notes
     assert "_SUCCESS" in lake.files()
@@ -111,3 +115,22 @@ def test_a_failed_row_fails_an_ordinary_job_which_keeps_its_results(lake):
             call()
     assert (job.info().state, len(path.read_text().splitlines())) == ("failed", 4)
     assert list(job.to_pandas(check=False).error.notna()) == [False, True, False]
+
+
+def test_python_raises_for_failed_rows_if_the_cluster_stores_no_limit(lake, monkeypatch):
+    monkeypatch.setattr(
+        "idunno.client.jobs.jobs.Submit", lambda *given, max_errors, **more: Submit(*given, **more, max_errors="")
+    )
+    lake.deploy("inverse")
+    job = lake.client.infer("inverse", [{"x": x} for x in (1, 0, 2)])
+    for call in (job.wait, job.to_pandas, lambda: list(lake.client.results(job.id))):
+        with pytest.raises(idunno.ModelFailed, match="--max-errors"):
+            call()
+    assert job.info().state == "success"
+
+
+def test_a_client_of_0_8_0_can_read_the_options_of_a_job_that_keeps_columns(lake):
+    lake.deploy("inverse")
+    job, client = lake.client.infer("inverse", [{"id": "a", "x": 1}], keep="id"), lake.client
+    response = client._thread.run(client._original._call(OUTPUTS, JobRequest(job.id, columnar=True)))
+    assert (response.options, list(job.to_pandas().id)) == (b'{"columnar":true,"keep":["id"]}', ["a"])

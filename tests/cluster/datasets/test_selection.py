@@ -1,7 +1,9 @@
 from __future__ import annotations
 
 import json
+import re
 
+import pandas as pd
 import pytest
 from deltalake import DeltaTable
 
@@ -81,7 +83,7 @@ def test_exclude_does_not_match_the_names_of_parts(lake):
         assert lake.run(exclude="*.parquet", where=f"day={day}").deleted == 0
 
 
-@pytest.mark.parametrize("selection", [{"include": "c.csv"}, {"exclude": "[ab].csv", "delete": True}])
+@pytest.mark.parametrize("selection", [{"include": "d.csv"}, {"exclude": "[ab].csv", "delete": True}])
 def test_a_selection_deletes_nothing_and_a_missing_file_needs_a_choice(lake, selection):
     lake.options = {}
     for x, name in enumerate(("a.csv", "b.csv", "c.csv")):
@@ -91,9 +93,21 @@ def test_a_selection_deletes_nothing_and_a_missing_file_needs_a_choice(lake, sel
     before = lake.files()
     lake.run(state="failed")
     assert ("--delete" in lake.info.reason, lake.files()) == (True, before)
-    (lake.input / "d.csv").unlink()
+    lake.run(state="failed", **selection)
+    assert ("a.csv" in lake.info.reason, "--no-delete" in lake.info.reason, lake.files()) == (True, True, before)
+    assert (lake.run(include="c.csv", delete=False).deleted, sorted(lake.table().y)) == (0, [0, 2, 4])
+    assert (lake.run(include="[ad].csv", delete=True).deleted, sorted(lake.table().y)) == (1, [0, 2, 4])
     assert (lake.run(**selection).deleted, sorted(lake.table().y)) == (0, [0, 2, 4])
-    assert (lake.run(delete=True).deleted, sorted(lake.table().y)) == (1, [2, 4])
+
+
+def test_a_partition_that_is_gone_outside_where_needs_a_choice(lake):
+    lake.options = {"where": "day=2"}
+    for day in (1, 2):
+        lake.put(f"day={day}/a.csv", {"x": [day]})
+    lake.run(where=())
+    (lake.input / "day=1/a.csv").unlink()
+    lake.run(state="failed")
+    assert (lake.run(delete=True).deleted, sorted(lake.table().y)) == (0, [2, 4])
 
 
 def test_a_selection_does_not_hide_the_failed_rows_that_stay(lake):
@@ -103,6 +117,7 @@ def test_a_selection_does_not_hide_the_failed_rows_that_stay(lake):
     for selection in ({}, {}, {"include": "b.csv"}):
         lake.run("inverse", state="failed", **selection)
         assert ("--max-errors" in lake.info.reason, "_SUCCESS" in lake.files(), len(lake.table())) == (True, False, 3)
+    assert "select a.csv too" in lake.info.reason
     (lake.input / "a.csv").unlink()
     lake.run("inverse", delete=True)
 
@@ -115,6 +130,8 @@ def test_where_does_not_publish_the_parts_of_a_failed_run(lake):
     assert sorted(one["day"] for one in DeltaTable(lake.output).partitions()) == ["1", "3"]
     lake.put("day=4/a.parquet", {"x": [1]})
     lake.run("inverse", state="failed", **options)
+    part = re.search(r"file://(\S+\.parquet)", lake.info.reason)[1]
+    assert "division by zero" in pd.read_parquet(part).error[1]
 
 
 def test_only_committed_parts_are_scored(lake):

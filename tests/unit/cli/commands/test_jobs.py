@@ -23,7 +23,7 @@ def images(tmp_path: Path) -> Path:
 def test_infer_waits_and_writes_the_results(idunno: Terminal, images: Path, tmp_path: Path) -> None:
     finishing(idunno, "success", 3, 3, errors=1)
     output = tmp_path / "out.jsonl"
-    outcome = idunno.ok("infer", "digits", str(images), "--output", str(output), "--json")
+    outcome = idunno.ok("infer", "digits", str(images), "--output", str(output), "--json", "--max-errors", "1")
     document = outcome.json
     assert list(document)[:8] == ["job", "model", "queries", "tasks", "succeeded", "failed", "seconds", "output"]
     counts = {name: document[name] for name in ("queries", "tasks", "succeeded", "failed", "output")}
@@ -36,7 +36,7 @@ def test_infer_waits_and_writes_the_results(idunno: Terminal, images: Path, tmp_
 def test_why_queries_failed_is_one_line_that_no_terminal_obeys(idunno: Terminal, images: Path, tmp_path: Path) -> None:
     finishing(idunno, "success", 3, 2, errors=1)
     idunno.fake.world.outputs[""].append(OutputInfo(1, 2, 3, error="\x1b[2Jno\nimage"))
-    outcome = idunno.ok("infer", "digits", str(images), "--output", str(tmp_path / "o"))
+    outcome = idunno.ok("infer", "digits", str(images), "--output", str(tmp_path / "o"), "--max-errors", "1")
     assert outcome.err.splitlines()[-1].endswith("; 1x \\x1b[2Jno image")
 
 
@@ -115,9 +115,18 @@ def test_several_images_are_one_job(idunno: Terminal, images: Path) -> None:
 
 def test_a_job_that_answered_nothing_failed_whatever_its_state_says(idunno: Terminal, images: Path) -> None:
     finishing(idunno, "success", 5, 5, errors=5)
-    outcome = idunno("infer", "digits", str(images))
+    outcome = idunno("infer", "digits", str(images), "--max-errors", "5")
     assert (outcome.status, "0 of 5 rows succeeded" in outcome.out) == (1, True)
     assert outcome.error.endswith(": 5 of 5 rows failed: 5x is no image")
+
+
+@pytest.mark.parametrize(("limit", "status"), [([], 1), (["--max-errors", "1"], 1), (["--max-errors", "40%"], 0)])
+def test_the_limit_holds_on_a_cluster_that_stores_none(
+    idunno: Terminal, images: Path, tmp_path: Path, limit: list[str], status: int
+) -> None:
+    finishing(idunno, "success", 5, 5, errors=2)
+    outcome = idunno("infer", "digits", str(images), "--output", str(tmp_path / "o"), *limit)
+    assert (outcome.status, len((tmp_path / "o").read_text().splitlines())) == (status, 5)
 
 
 def test_how_an_input_was_read_is_said_once(idunno: Terminal, images: Path, tmp_path: Path) -> None:

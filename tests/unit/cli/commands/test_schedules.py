@@ -8,8 +8,10 @@ import msgspec
 import pytest
 from msgspec.structs import asdict, replace
 
+from idunno.base.errors import Incompatible
 from idunno.client.connection.base import Base
 from idunno.client.declarations import cluster_file
+from idunno.client.jobs.targets import JobTarget
 from idunno.features.locations import api as locations
 from idunno.features.schedules import api as schedules
 from idunno.features.schedules.service.records import Settings
@@ -117,6 +119,42 @@ def test_a_schedule_of_0_8_0_keeps_its_columns_and_its_deletions(idunno, apply, 
     assert behaviour() == (("id",), True)
     idunno.ok(*add.split())
     assert behaviour() == ((), False)
+
+
+@pytest.mark.parametrize(
+    ("line", "dropped", "deletes"),
+    [
+        ("digits sdfs:other/ -o sdfs:out/ --keep id", (), False),
+        ("digits sdfs:in/ -o sdfs:other/ --keep id", (), False),
+        ("other sdfs:in/ -o sdfs:out/ --keep id", (), False),
+        ("digits sdfs:in/ -o sdfs:out/ --keep name", (), True),
+        ("digits sdfs:in/ -o sdfs:out/ --keep id --no-delete", ("id",), False),
+    ],
+)
+def test_only_the_same_job_inherits_from_0_8_0_and_each_habit_by_itself(idunno, stored, line, dropped, deletes):
+    spec = msgspec.json.decode(OF_0_8_0, type=Settings).spec
+    stored["old"] = schedules.ScheduleInfo(**asdict(spec), owner="alice", state="idle")
+    for _ in range(2):
+        idunno.ok("schedule", "add", "old", *line.split(), "--cron", "@daily")
+        run = stored["old"].dataset
+        assert (run.dropped, run.delete and not run.refuses_deletion) == (dropped, deletes)
+
+
+@pytest.mark.parametrize("may_read", [False, True])
+def test_keep_before_the_upgrade_needs_drop_only_if_the_model_could_notice(idunno, stored, monkeypatch, may_read):
+    async def check_upgraded(self, version, what):
+        if version > 11:
+            raise Incompatible(what)
+
+    monkeypatch.setattr(Base, "_check_upgraded", check_upgraded)
+    monkeypatch.setattr(JobTarget, "reader_signatures", AsyncMock(return_value=[None]))
+    monkeypatch.setattr("idunno.jobs.datasets.pieces.may_read", lambda signature, kept: may_read)
+    add = "schedule add new digits sdfs:in/ -o sdfs:out/ --keep id --cron @daily"
+    if may_read:
+        assert "add --drop id" in idunno(*add.split()).error
+        add += " --drop id"
+    idunno.ok(*add.split())
+    assert stored["new"].dataset.dropped == ("id",)
 
 
 def test_apply_says_that_a_schedule_stays_paused(apply, stored, caplog):
