@@ -133,12 +133,10 @@ async def test_files_that_come_in_turn_are_not_taken_for_each_other(tmp_path: Pa
             assert values(content) == [[first + 1, first + 2]]
 
 
-async def test_who_sent_unordered_fields_hears_in_which_order_they_were_taken(tmp_path: Path) -> None:
+async def test_an_object_for_a_model_without_names_is_refused_alone(tmp_path: Path) -> None:
     async with opened(tmp_path, add_one(tmp_path / "m")) as (_, asker):
         answered, content = await asker.files(b"[1, 2]", b'{"b": 1, "a": 2}', kind="json")
-        assert values(content) == [[2, 3], [2, 3]]
-        assert answered.notes.keys() == {1}
-        assert "b, a" in answered.notes[1]
+        assert (values(content), [refusal.request for refusal in answered.refused]) == ([[2, 3]], [1])
 
 
 async def test_who_asks_with_a_category_that_the_model_lacks_hears_it(tmp_path: Path) -> None:

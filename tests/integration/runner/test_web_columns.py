@@ -81,10 +81,10 @@ def flask_route(load, result):
     return load(FLASK, f"from flask import request\napp.post('/predict')(lambda: {result})", route="/predict")
 
 
-async def test_a_kept_column_that_an_app_without_a_schema_misses_is_named(load, tmp_path):
+async def test_an_app_without_a_schema_gets_kept_columns_but_no_dropped_ones(load, tmp_path):
     model, table = flask_route(load, "[request.json.get('spend', 0)]"), "tenure,spend\n1,5\n"
-    assert "spend" in Job(tmp_path, model, table, keep=("spend",)).note
-    job = Job(tmp_path, model, table, keep_all=True)
+    assert await Job(tmp_path, model, table, keep=("spend",), drop=("spend",)).outputs() == [[0]]
+    job = Job(tmp_path, model, table, keep=("spend",))
     assert (await job.outputs(), job.note) == ([[5]], "")
 
 

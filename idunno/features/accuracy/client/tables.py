@@ -24,7 +24,7 @@ ROWS_MAX: Final = 10_000_000
 """The whole table is in memory, at about 500 bytes a row."""
 NO_HEADER: Final = "the labels are not a table with a header: name its columns, such as request and label"
 _ANY_TABLE: Final = Signature("", (TensorSpec("labels", JSON, meaning="values"),), (), unions=(Column(LABEL, JSON),))
-"""With a field, names and cells lose the spaces that people type after separators."""
+"""With a field, names and cells lose the spaces that users type after separators."""
 _CELL_TYPES: Final = {str, int, float, bool, Decimal, type(None)}
 
 Columns = dict[str, list[Any]]
