@@ -13,6 +13,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from fnmatch import fnmatchcase
+from functools import lru_cache
 from itertools import islice
 from pathlib import Path, PurePosixPath
 from typing import Final
@@ -45,11 +46,16 @@ _OF_TRANSFORMERS: Final = re.compile(
     r"|rng_state|scaler\.pt).*"
 )
 """Beside a config.json: the same weights in other formats, and the state of their training."""
-_STEP_NAME: Final = re.compile(r"(?i)scal(er|ing)|encoder|vectori[sz]er|tokeni[sz]er|imputer|preprocess|normali[sz]")
+_STEP_NAME: Final = re.compile(
+    r"(?i)scal(er|ing)|encoder|vectori[sz]er|tokeni[sz]er|imputer|(preprocess|normali[sz])(?!ed)"
+)
+"""What is "preprocessed" or "normalized" is data."""
+_OF_TARGET: Final = re.compile(r"(?i)target|label|output|(^|[\W_])y|y$")
 _IN_PICKLES: Final = re.compile(
     rb"(?P<step>sklearn\.(preprocessing\.(?!_?label)|compose|decomposition|impute|feature_(extraction|selection)"
-    rb"|kernel_approximation|random_projection)|category_encoders\.|feature_engine\.|keras[\w.]*preprocessing)"
-    rb"|sklearn\.(?P<model>linear_model|ensemble|tree|neighbors|neural_network|naive_bayes|svm|cluster|discriminant)"
+    rb"|kernel_approximation|random_projection)|category_encoders\.|feature_engine\.|keras[\w.]*preprocessing)[\w.]*"
+    rb"|sklearn\.(?P<model>linear_model|ensemble|tree|neighbors|neural_network|naive_bayes|svm|cluster|discriminant"
+    rb"|kernel_ridge|gaussian_process|mixture|isotonic|dummy|cross_decomposition|semi_supervised)"
     rb"|(?:xgboost|lightgbm|catboost)\.(?P<booster>sklearn|core.{1,4}CatBoost)|Dict(?P<dicts>Vectorizer)"
     rb"|ngram_(?P<texts>range)|feature_(?P<names>names_in_)|Column(?P<frame>Transformer)"
     rb"|(?:GaussianNB|HistGradient|dual_coef_)(?P<dense>)|sklearn\.preprocessing\._?(?P<labels>label)",
@@ -57,25 +63,42 @@ _IN_PICKLES: Final = re.compile(
 )
 
 
-def signs_in(path: Path) -> set[str | None]:
-    """What a pickle or a file of skops holds, by the groups of _IN_PICKLES."""
+def signs_in(path: Path) -> frozenset[str]:
+    """What a pickle or a file of skops holds: the groups of _IN_PICKLES, and its steps' modules."""
     with suppress(InvalidArgument, OSError):  # rule 2
         if path.suffix == ".skops" or is_pickle(path):
-            return {found.lastgroup for piece in pieces(path) for found in _IN_PICKLES.finditer(piece)}
-    return set()
+            status = path.stat()
+            return _scanned(path.resolve(), status.st_size, status.st_mtime_ns)
+    return frozenset()
+
+
+@lru_cache(maxsize=NAMED_MAX)
+def _scanned(path: Path, *_version: int) -> frozenset[str]:
+    """Several steps of a deploy ask, and a pickle may have gigabytes."""
+    found = {(one.lastgroup or "", one[0]) for piece in pieces(path) for one in _IN_PICKLES.finditer(piece)}
+    return frozenset({sign for sign, _ in found} | {text.decode() for sign, text in found if sign == "step"})
 
 
 def is_step(path: Path) -> bool:
-    """Whether a model file holds only what prepares a model's input or output, such as a scaler."""
-    signs = signs_in(path)
-    is_named = bool(_STEP_NAME.search(path.stem)) and is_pickle(path)
-    return (is_named or bool(signs & {"step", "labels"})) and not signs & {"model", "booster"}
+    """Whether a model file holds only what prepares a model's input or output, such as a scaler.
+    An imputer or a selector may hold an estimator, so then the name decides."""
+    signs, is_named = signs_in(path), bool(_STEP_NAME.search(path.stem))
+    if signs & {"model", "booster"}:
+        return is_named and "step" in signs
+    return bool(signs & {"step", "labels"}) or (is_named and is_pickle(path))
 
 
-def refuse_steps(entry: str, unused: Mapping[str, Path], otherwise: str) -> None:
+def _is_part(step: Path, used: Iterable[Path]) -> bool:
+    """Whether a served pipeline has such steps itself. Those of its target come after it."""
+    modules = {sign for sign in signs_in(step) if "." in sign}
+    is_of_target = "labels" in signs_in(step) or _OF_TARGET.search(step.stem)
+    return bool(modules) and not is_of_target and any(modules <= signs_in(one) for one in used)
+
+
+def refuse_steps(entry: str, used: Collection[Path], unused: Mapping[str, Path], otherwise: str) -> None:
     """Raises NoSingleModel if a step is among the `unused` model files. Without it the model would
     answer all the same, but wrongly."""
-    if steps := [name for name, path in unused.items() if is_step(path)]:
+    if steps := [name for name, path in unused.items() if is_step(path) and not _is_part(path, used)]:
         raise NoSingleModel.outside_container(
             Gain.OWN_SERVER,
             f"{entry or 'the model'} would be served without {some_of(steps)}: load each file in a model.py, or save "
@@ -175,7 +198,7 @@ def ignored_warning(folder: Path, used: Collection[Path], entry: str, *, is_bare
     if is_bare and not (folder / ENTRY).is_file():  # the files of a stored version stay that version
         alone = next((str(path) for path in used if path.name == entry), "")
         how = f"give its own path, {alone}" if alone else f"name that file in {IGNORE}"
-        refuse_steps(entry, {name: models[name] for name in names}, how)
+        refuse_steps(entry, used, {name: models[name] for name in names}, how)
     why = f"{entry} does not seem to load" if entry.endswith(".py") else f"{entry or 'the model'} is served without"
     return [
         f"warning: {why} {some_of(names, NAMED_MAX)}: to chain several files, load each in a model.py, or save them "

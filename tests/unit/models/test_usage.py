@@ -4,6 +4,7 @@ from __future__ import annotations
 import gzip
 import json
 import pickle
+from contextlib import nullcontext
 
 import pytest
 
@@ -11,7 +12,7 @@ import idunno
 from idunno.base.errors import InvalidArgument
 from idunno.features.training.runner.find_model import written_model
 from idunno.models.examples import example_or_path
-from idunno.models.kinds import find_model
+from idunno.models.kinds import find_model, usage
 from tests.support.python_models import write
 
 PICKLE = pickle.dumps({"mean": 1.5})
@@ -226,3 +227,34 @@ def test_a_file_that_code_loads_gets_no_warning(tmp_path, body, more):
 def test_a_file_that_a_pickled_step_loads_gets_no_warning(tmp_path):
     files = {"model.pkl": pickle.dumps(["steps", "b.pkl"]), "steps.py": "joblib.load('a.pkl')"}
     assert ignored(tmp_path, files | dict.fromkeys(["a.pkl", "b.pkl", "c.pkl"], PICKLE)) == {"c.pkl"}
+
+
+SCALER, LINEAR = "sklearn.preprocessing._data", "sklearn.linear_model._ridge"
+
+
+@pytest.mark.parametrize(
+    ("served", "name", "holds", "is_refused"),
+    [
+        ([LINEAR], "preprocessor.pkl", ["sklearn.impute._iterative", LINEAR, SCALER], True),
+        ([LINEAR], "preprocessed_data.pkl", ["pandas.core.frame"], False),
+        ([LINEAR], "data/X_train_normalized.pkl", ["numpy"], False),
+        ([LINEAR], "normalization.pkl", ["numpy"], True),
+        ([LINEAR], "baseline.pkl", [SCALER, "sklearn.kernel_ridge"], False),
+        ([LINEAR], "gp.pkl", [SCALER, "sklearn.gaussian_process._gpr"], False),
+        ([SCALER, LINEAR], "scaler.pkl", [SCALER], False),
+        ([SCALER, LINEAR], "scaler_y.pkl", [SCALER], True),
+        (["sklearn.impute._base", LINEAR], "scaler.pkl", [SCALER], True),
+    ],
+)
+def test_only_a_step_that_the_model_lacks_refuses_its_folder(tmp_path, served, name, holds, is_refused):
+    write(tmp_path, {"model.pkl": pickle.dumps(served), name: pickle.dumps(holds)})
+    with pytest.raises(InvalidArgument, match=name) if is_refused else nullcontext():
+        find_model(tmp_path)
+
+
+def test_a_pickle_is_scanned_once_until_it_changes(tmp_path, monkeypatch):
+    path, scans = write(tmp_path, {"a.pkl": pickle.dumps([SCALER])}) / "a.pkl", []
+    monkeypatch.setattr(usage, "pieces", lambda path: scans.append(path) or [path.read_bytes()])
+    assert (usage.is_step(path), usage.is_step(path), len(scans)) == (True, True, 1)
+    path.write_bytes(pickle.dumps([SCALER, LINEAR]))
+    assert not usage.is_step(path)

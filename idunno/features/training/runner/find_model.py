@@ -63,9 +63,9 @@ def written_model(model: str, work: Path, given: Path) -> FoundModel:
     best = [path for path in found if rank(path) == min(map(rank, found))]
     if len(best) == 1:
         if (one := found[best[0]]).runtime not in WITH_OWN_STEPS:
-            used = {file.path for file in one.files}
+            used = {file.path for file in one.files if file.path}
             others = {path.name: path for path in written if path.is_file() and path not in used}
-            refuse_steps(best[0].name, others, "have the script write no other")
+            refuse_steps(best[0].name, used, others, "have the script write no other")
         return one
     if best:
         raise InvalidArgument(
