@@ -56,6 +56,10 @@ TYPES: Final[Mapping[str, str]] = {
     "tensor(json)": JSON,  # these two are not ONNX types
     "tensor(bytes)": BYTES,
 }
+_NO_RANGE: Final = (
+    "the range of the model's pixel values is not known: add scale, mean or std under [image] in its .toml file, as in "
+    f"`scale = {1 / 255}` for pixels divided by 255; see `idunno docs images`"
+)
 METADATA_SUFFIXES: Final = (".toml", ".json", ".txt", ".yaml", ".yml")
 MODEL: Final = "the model"
 SAFE_MARKERS: Final = frozenset(("", "nan", "None")) | IMPUTED_MARKERS
@@ -324,15 +328,16 @@ def _image_rule(
     spec = next((spec for spec in signature.inputs if spec.meaning == IMAGE), signature.inputs[0])
     default, declared = default_rule(spec), settings.image
     of_configs = configs.image if spec.meaning == IMAGE else {}
-    if declared.keys() - {"reduce_jpeg"}:  # which alone declares nothing
+    steps, is_float = declared.keys() - {"reduce_jpeg"}, spec.type.startswith("float")  # that key declares nothing
+    if steps & {"scale", "mean", STD} or (steps and (of_configs or not is_float)):
         sources[IMAGE] = model_toml.NAME
     elif spec.meaning == IMAGE and configs.refusal:  # the model may be used with numbers
         sources[IMAGE] = configs.refusal
         return None
     elif of_configs:
         sources[IMAGE] = model_toml.NAME if declared else configs.sources[IMAGE]
-    elif default is not None and spec.type.startswith("float"):
-        sources[IMAGE] = _undeclared(default)
+    elif is_float and (steps or default is not None):
+        sources[IMAGE] = _NO_RANGE if steps or default is None else _undeclared(default)
         return None
     else:
         sources[IMAGE] = DEFAULT

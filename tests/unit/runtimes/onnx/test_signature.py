@@ -79,7 +79,7 @@ def test_the_user_may_say_whether_rows_run_together(tmp_path: Path, batch: str) 
         (ROWS, 'labels = ["a"]\ntop_k = 1', "has 1 labels, but the outputs are y float32[N, 4]"),
         (ROWS, 'labels = "l.txt"', "has no file l.txt"),
         (ROWS, "top_k = 1", "there are no labels"),
-        (ROWS, '[picture]\nchannels = "L"', "images do not fit"),
+        (ROWS, '[picture]\nchannels = "L"\nscale = 1', "images do not fit"),
         (IMAGES, "[picture]\nmean = 123.7", "pixels are scaled to 0 to 1: give scale = 1"),
         (IMAGES, "[picture]\nscale = 1\nmean = 0.5\ndeviation = 0.2", "write scale = 0.00392156862745098"),
         (IMAGES, "[picture]\nscale = 1\nmean = 0.5\ndeviation = 0.2", "or multiply mean and std by 255"),
@@ -130,6 +130,14 @@ def test_a_float_input_takes_image_files_only_with_the_line_that_its_refusal_giv
     for line in lines:
         assert signature(tmp_path, graph, {"model.toml": line}).image is not None
     assert np.allclose(answers(made(tmp_path, graph), [EncodedImage(png(value=51))]), 0.2)
+
+
+@pytest.mark.parametrize("step", ["size = [8, 8]", 'resample = "bicubic"', 'layout = "CHW"'])
+def test_steps_without_a_range_of_values_do_not_lift_the_refusal(tmp_path: Path, step: str) -> None:
+    refused = signature(tmp_path, IMAGES, {"model.toml": f"[image]\n{step}"})
+    assert refused.image is None
+    (line,) = re.findall("`(scale = .*?)`", refused.sources["picture"])
+    assert signature(tmp_path, IMAGES, {"model.toml": f"[image]\n{step}\n{line}"}).image.scale == 1 / 255
 
 
 @pytest.mark.parametrize(("shape", "edge", "side"), [("H,W", 256, 224), ("224,224", 256, 224), ("299,299", 342, 299)])
