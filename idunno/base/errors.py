@@ -44,7 +44,7 @@ class RowsInteract(InvalidArgument):
     def __init__(
         self,
         text: str = "the model's rows affect each other, which no earlier check has shown: set batch = "
-        '"request" in model.toml to run all rows in one call, or batch = false to run each by itself',
+        '"request" in its .toml file to run all rows in one call, or batch = false to run each by itself',
     ) -> None:
         super().__init__(text)
 

@@ -7,6 +7,7 @@ sentences are the values of `Reason`, and never change. Users see the ones in `_
 from __future__ import annotations
 
 import enum
+import json
 from functools import lru_cache
 from typing import Final
 
@@ -54,7 +55,18 @@ _SHOWN: Final = {
     Reason.INTERACT: "{} of a row changes with the other rows of a batch",
 }
 _INTERACTING: Final = (Reason.INTERACT, Reason.SORTS)
-IF_INDEPENDENT: Final = "if each row's output depends on that row alone, add this line to model.toml: batch = true"
+
+
+def how_to_declare(batch: bool | str) -> str:
+    """A signature does not record in which form its model was deployed, so this names each."""
+    value = json.dumps(batch)
+    return (
+        f"add the line `batch = {value}` to model.toml (for a single file such as score.py, to score.toml; deploy a "
+        f'fitted object with options={{"batch": {value if isinstance(batch, str) else batch}}})'
+    )
+
+
+IF_INDEPENDENT: Final = f"if each row's output depends on that row alone, {how_to_declare(batch=True)}"
 
 
 class BatchPolicy(msgspec.Struct, frozen=True, gc=False):
@@ -104,7 +116,7 @@ class BatchPolicy(msgspec.Struct, frozen=True, gc=False):
     def explanation(self) -> str:
         """The reason, for users."""
         if self.whole and not (self.rows_interact or self.is_untried):
-            return "its code takes a DataFrame, whose rows may affect each other"
+            return "its code uses a DataFrame, whose rows may affect each other"
         return _SHOWN.get(self.reason, self.reason.value).format(self.detail)
 
     @property

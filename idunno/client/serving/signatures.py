@@ -49,10 +49,7 @@ from idunno.scheduler.api.calls import (
 )
 from idunno.scheduler.api.processes import PROCESS_ENDS, ProcessEnds
 
-HOW_TO_MERGE: Final = (
-    "if each row's output depends on that row alone, `batch = true` in its model.toml lets requests share a call, "
-    "which is faster under load"
-)
+HOW_TO_MERGE: Final = f"{IF_INDEPENDENT}: requests then share a call, which is faster under load"
 
 log = logging.getLogger("idunno.client")
 

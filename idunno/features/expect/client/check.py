@@ -22,6 +22,7 @@ from idunno.features.expect.client.values import Place, changed_places
 from idunno.features.notebook.client.gate import Encode, Gate
 from idunno.inputs.common.column_matching import column_spec
 from idunno.inputs.common.fields import as_spelled_in, fields_of
+from idunno.models.batching import how_to_declare
 from idunno.models.signature import Signature, takes_raw
 from idunno.scheduler.api.example_check import STEP_BYTES_MAX, STEP_S, ExampleAnswer
 
@@ -48,8 +49,8 @@ class _Way(NamedTuple):
 _AS_GIVEN: Final = _Way()
 _ALONE: Final = _Way(
     " when sent alone",
-    '; use the categories and statistics of the training, not those of the batch, or set `batch = "request"` in '
-    "model.toml if rows belong together",
+    "; a request of one row would be wrong: use the categories and statistics of the training, not those of the "
+    f"batch, or, if rows are meant to affect each other, {how_to_declare('request')}",
 )
 _BACKWARDS: Final = _Way(
     " when the rows are in another order",
@@ -115,6 +116,7 @@ class Expectation:
             outputs = await _Run(gate, signature, changed, self._encode, way).outputs(inputs, range(count), count)
             await self._compare_again(gate, signature, trial, dict(zip(rows, outputs, strict=True)), way)
 
+        # Without that declaration, code may mix rows by mistake, as `get_dummies` does.
         if signature.batching.is_specified and signature.batching.rows_interact:
             done.append("no row was sent alone, since model.toml says that rows belong together")
         else:

@@ -35,12 +35,13 @@ async def save_object(
     from idunno.features.notebook.client.check import ExampleComparison
     from idunno.features.notebook.client.fitted import FittedObject
 
-    if choices:
-        raise InvalidArgument(f"a fitted object takes no {choices}: omit that")
+    if others := Choices(choices.task, choices.quantize):
+        raise InvalidArgument(f"a fitted object takes no {others}: omit that")
+    choices.check_options("batch")
     fitted = await asyncio.to_thread(FittedObject, model, example, api, _CALLERS_SETTINGS.get(_settings()))
     await client._check_upgraded(7, "deploying a fitted object")
     folder = copies.enter_context(tempfile.TemporaryDirectory(prefix="idunno-object-"))
-    found, code = await asyncio.to_thread(fitted.save, Path(folder))
+    found, code = await asyncio.to_thread(fitted.save, Path(folder), choices.options.get("batch", ""))
     if code:
         told(code)
     return found, ExampleComparison(fitted, encode).check

@@ -42,6 +42,14 @@ def dense(rows: Any) -> Any:
     return rows.toarray() if hasattr(rows, "toarray") else rows
 
 
+def _cells(rows: Any) -> Any:
+    """An array of objects. Rows that are arrays of different shapes are a cell each."""
+    try:
+        return np.asarray(rows, object)
+    except ValueError:
+        return np.fromiter(rows, object)
+
+
 def describe(example: Any) -> SavedObject:
     """Raises InvalidArgument."""
     container = next((name for mark, name in _CONTAINERS.items() if hasattr(example, mark)), None)
@@ -60,7 +68,7 @@ def describe(example: Any) -> SavedObject:
             raise InvalidArgument("the example's columns need distinct strings as names: rename them, and fit again")
         return SavedObject(container, "frame", tuple(_pandas_column(name, example[name]) for name in labels))
     head = dense(rows_of(example, range(HEAD_ROWS)))
-    cells = np.asarray(head, object)
+    cells = _cells(head)
     if all(isinstance(cell, int | float | np.number) for cell in cells.flat):
         return SavedObject(container, "array", dtype=np.asarray(head).dtype.name, shape=cells.shape[1:])
     if cells.ndim == 2:
@@ -97,7 +105,7 @@ def _polars_column(name: str, dtype: Any) -> ExampleColumn:
 
 def has_gaps(example: Any) -> bool:
     """Whether one of its first rows has NaN."""
-    cells = np.asarray(dense(rows_of(example, range(HEAD_ROWS))), object)
+    cells = _cells(dense(rows_of(example, range(HEAD_ROWS))))
     return any(isinstance(cell, float | np.floating) and cell != cell for cell in cells.flat)
 
 
@@ -105,7 +113,7 @@ class ExampleCells:
     """Recognises copies of the example's first rows, and of its columns."""
 
     def __init__(self, example: Any) -> None:
-        head = np.asarray(dense(rows_of(example, range(HEAD_ROWS))), object)
+        head = _cells(dense(rows_of(example, range(HEAD_ROWS))))
         self._names = list(getattr(example, "columns", ()))
         self._prints = _prints(head)
 

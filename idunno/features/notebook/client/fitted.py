@@ -27,6 +27,7 @@ from idunno.runtimes.tabular.walk import Walk, steps_of
 
 LIBRARIES: Final = frozenset(("sklearn", "xgboost", "lightgbm", "catboost"))
 PIECE_ROWS: Final = 1_000
+_BATCH: Final = {"true": True, "false": False, "request": "request"}
 
 
 class FittedObject:
@@ -55,8 +56,11 @@ class FittedObject:
         classes = getattr(model, "classes_", None)
         self.has_labels = classes is not None and len(classes) > 0  # a regressor of CatBoost has an empty list
 
-    def save(self, folder: Path) -> tuple[FoundModel, str]:
-        """The files, and a line about the code in them."""
+    def save(self, folder: Path, batch: str = "") -> tuple[FoundModel, str]:
+        """The files, and a line about the code in them. `batch`: that option's value, if any."""
+        if batch and batch not in _BATCH:
+            raise InvalidArgument(f'the option batch is True, False or "request", not {batch}')
+        settings: dict[str, Any] = {"batch": _BATCH[batch]} if batch else {}
         packages = Packages()
         contents = pickling.dump(self._model, folder / "model.pkl", packages, ExampleCells(self.example))
         self.answers(range(PIECE_ROWS))  # only now, because a step may keep what it gets
@@ -70,11 +74,13 @@ class FittedObject:
         # XGBoost takes what a sparse matrix leaves out for missing, and not for 0.
         if hasattr(self.example, "tocsr") and (code or any(name.startswith("xgboost") for name in contents.modules)):
             saved = msgspec.structs.replace(saved, container="scipy")
-            (folder / model_toml.NAME).write_text("accelerate = false\n")
+            settings["accelerate"] = False
         (folder / objects.NAME).write_bytes(msgspec.json.encode(saved))
         (folder / requirements.NAME).write_text(packages.requirements({*contents.modules, saved.container, output}))
         if categories := self._lightgbm_categories():
-            (folder / model_toml.NAME).write_text(f"categories = {toml_value(categories)}\n", "utf-8")
+            settings["categories"] = categories
+        if toml := "".join(f"{key} = {toml_value(value)}\n" for key, value in settings.items()):
+            (folder / model_toml.NAME).write_text(toml, "utf-8")
         found = find_model(folder, self._api)
         if contents.rows:
             found.notes.append(

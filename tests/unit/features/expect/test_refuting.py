@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import json
+import re
 
 import numpy as np
 import pandas as pd
@@ -277,3 +278,10 @@ async def test_whole_numbers_do_not_choose_between_a_class_and_a_status(serve, s
 async def test_a_table_may_have_arrows_view_types(serve):
     table = pa.table({"text": pa.array(["a", "bc"], pa.string_view()), "n": [1, 2], "prediction": [2, 4]})
     await check(serve(of_frame("batch.text.str.len() + batch.n")), table)
+
+
+async def test_code_that_mixes_rows_passes_with_the_line_that_its_refusal_gives(serve, tmp_path):
+    code, table = of_frame("batch.a - batch.a.mean()"), as_csv(ROWS.assign(prediction=ROWS.a - 4), tmp_path)
+    with pytest.raises(ModelFailed, match="sent alone") as caught:
+        await check(serve(code), table)
+    await check(serve(code, re.findall("`(batch = .*?)`", str(caught.value))[0]), table)

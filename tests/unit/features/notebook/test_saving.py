@@ -17,9 +17,12 @@ from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import FunctionTransformer
 
 import idunno
+from idunno.base.errors import InvalidArgument
 from idunno.features.notebook.client import fitted
+from idunno.features.notebook.client.example import ExampleCells, describe, has_gaps
 from idunno.features.notebook.client.packages import Packages
 from idunno.models import objects
+from idunno.models.kinds.repositories import Choices
 from idunno.models.requirements import are_installed, read_requirements
 
 X = pd.DataFrame({"size": np.arange(20) / 7, "who": pd.Categorical([f"MARKER{n % 3}" for n in range(20)])})
@@ -157,3 +160,18 @@ def test_xgboost_takes_single_rows_with_a_missing_category_or_one_outside_ascii(
     loaded = idunno.load(tmp_path)
     alone = [loaded.predict([{"city": city}])[0] for city in ("Köln", "München", "Ulm", None)]
     assert alone == pytest.approx(model.predict(rows[:4]))
+
+
+@pytest.mark.parametrize(("option", "value"), [(True, True), (False, False), ("request", "request")])
+def test_the_option_batch_becomes_a_line_of_model_toml(tmp_path, monkeypatch, option, value):
+    monkeypatch.setattr(fitted, "Packages", packages)
+    model = fitted.FittedObject(pipeline(sizes), X, "", {})
+    found, _ = model.save(tmp_path, Choices.of("", "", {"batch": option}).options["batch"])
+    assert found.run_files.toml.batch == value
+    with pytest.raises(InvalidArgument, match="True, False"):
+        model.save(tmp_path, "16")
+
+
+def test_an_example_may_have_arrays_of_different_shapes():
+    rows = [np.zeros((3, 2)), np.zeros((3, 4))]
+    assert (has_gaps(rows), describe(rows).form, ExampleCells(rows).are_in([1])) == (False, "values", False)
