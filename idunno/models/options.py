@@ -13,6 +13,9 @@ from idunno.base.errors import InvalidArgument, TooLarge
 
 BYTES_MAX: Final = 16 * 1024
 """Each batch and each lease carries them."""
+PIECE: Final = "+piece"
+"""Ends the kind of a request that has only some of its caller's rows. See `typed_kind` for why it
+is no option."""
 
 
 class BatchOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

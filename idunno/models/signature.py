@@ -54,6 +54,7 @@ COMPILED: Final = "compiled"
 """The prefix of `execution` if the model has a fast path."""
 DEFAULT: Final = "default"
 """In `sources`: neither the model nor a file beside it specifies this part."""
+_WITH_PIPELINES: Final = ("sklearn", "xgboost", "lightgbm", "catboost", "mlflow", "mlserver")
 
 
 class TensorSpec(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
@@ -233,9 +234,12 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
         """Internal: how rows are divided into calls. The six fields that store it are read only
         here."""
         verdict, axes = from_stored(self.batched, self.missing_apart, self.why), (s.batch_axis for s in self.outputs)
-        policy = BatchPolicy(*verdict, self.merged, self.whole, self.batch, "batch" in self.sources, tuple(axes))
+        # Up to 0.8.0, a library's pipeline had `whole` too. Only the process that has loaded one
+        # can tell whether it has a step of its owner, and then gives it one call.
+        whole = self.whole and (self.batched is False or self.kind not in _WITH_PIPELINES)
+        policy = BatchPolicy(*verdict, self.merged, whole, self.batch, "batch" in self.sources, tuple(axes))
         # An earlier release let a sample decide on DataFrame code, the only code with `nulls`.
-        return policy.in_one_call() if self.whole or (self.nulls and policy.rows_interact) else policy
+        return policy.in_one_call() if whole or (self.nulls and policy.rows_interact) else policy
 
     def with_batching(self, policy: BatchPolicy) -> Signature:
         """Internal: the signature that stores this policy."""
@@ -251,6 +255,12 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
             whole=policy.whole,
             missing_apart=missing_apart,
         )
+
+
+def may_need_one_call(signature: Signature) -> bool:
+    """Whether a request needs one call, or may turn out to when its rows run."""
+    is_open = signature.batched is None and signature.merged is False
+    return signature.whole or signature.batching.whole or (is_open and not takes_files(signature))
 
 
 def signature_name(model: str, version: int) -> str:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
 
@@ -35,7 +35,7 @@ from idunno.ipc.inference import (
 )
 from idunno.ipc.packets import Bytes, Packets, close_all
 from idunno.models import options, parameters
-from idunno.models.batching import BatchPolicy, Mode
+from idunno.models.batching import IF_INDEPENDENT, BatchPolicy, Mode
 from idunno.runner import invocations
 from idunno.runner.batching import merging
 from idunno.runner.batching.batched_model import PASSES_NEEDED, BatchedModel
@@ -60,6 +60,11 @@ if TYPE_CHECKING:
 Encoded = tuple[list[Output], list[bytes]]
 AddOutputs = Callable[[Sequence[int], Columns], None]
 """Takes the positions of some rows, and their outputs."""
+T = TypeVar("T")
+_IN_PIECES: Final = (
+    "the model's rows may affect each other, so its input cannot be sent in pieces: use `infer`, which gives it all "
+    f"rows together, or, {IF_INDEPENDENT}"
+)
 
 
 class RequestHandler:
@@ -138,9 +143,12 @@ class BatchRunner:
         """The response to a gateway's batch, and its data."""
         model = self._model()
         row_errors = isinstance(message, BodyRequest) and message.row_errors and len(message.sizes) == 1
+        kind = message.kind if isinstance(message, BodyRequest) else ""
         try:
             chosen = options.decode(message.options)
-            run = self._begin(model, chosen, began_s + message.left_s, tensors=message.tensors, row_errors=row_errors)
+            run = self._begin(
+                model, kind, chosen, began_s + message.left_s, tensors=message.tensors, row_errors=row_errors
+            )
         except InvalidArgument as error:
             count = len(message.rows if isinstance(message, RowsRequest) else message.sizes)
             return Batch([0] * count, [], dict.fromkeys(range(count), error)).response(message.id, began_s), ()
@@ -150,7 +158,7 @@ class BatchRunner:
         elif chosen.invocation:
             return invocations.serve(message, data, model, context, chosen)
         else:
-            batch = self._bodies.read(message.kind, message.sizes, data, model, context, chosen)
+            batch = self._bodies.read(kind.removesuffix(options.PIECE), message.sizes, data, model, context, chosen)
         outputs, parts = run.outputs(batch)
         parts += batch.blocks.values()
         self._verdicts.add(model.policy, run.context.policy, began_s)
@@ -168,7 +176,8 @@ class BatchRunner:
     def results(self, content: bytes, kind: str, chosen: options.Options, *, row_errors: bool) -> tuple[Results, str]:
         """The results of a file for a caller without a gateway, and a note. Raises IdunnoError."""
         model, began_s = self._model(), time.monotonic()
-        run = self._begin(model, chosen, math.inf, tensors=False, row_errors=row_errors)
+        run = self._begin(model, kind, chosen, math.inf, tensors=False, row_errors=row_errors)
+        kind = kind.removesuffix(options.PIECE)
         batch = self._bodies.read(kind, [len(content)], memoryview(content), model, run.context, chosen)
         results = run.results(batch)
         self._verdicts.add(model.policy, run.context.policy, began_s)
@@ -177,7 +186,14 @@ class BatchRunner:
         return results, batch.notes.get(0, "")
 
     def _begin(
-        self, model: BatchedModel, chosen: options.Options, deadline_s: float, *, tensors: bool, row_errors: bool
+        self,
+        model: BatchedModel,
+        kind: str,
+        chosen: options.Options,
+        deadline_s: float,
+        *,
+        tensors: bool,
+        row_errors: bool,
     ) -> _BatchRun:
         """A run with the caller's parameters. Raises InvalidArgument."""
         params, contributions = parameters.of_request(model.signature, chosen)
@@ -194,7 +210,9 @@ class BatchRunner:
             typed=chosen.typed and not tensors,
             row_errors=row_errors and not model.policy.whole,
         )
-        return _BatchRun(model, context, self._explained_size if contributions else self._chunk_size, tensors=tensors)
+        size = self._explained_size if contributions else self._chunk_size
+        is_piece = kind.endswith(options.PIECE) and not model.inner.is_library
+        return _BatchRun(model, context, size, tensors=tensors, is_piece=is_piece)
 
 
 def answer_example(model: BatchedModel, request: Answer) -> Answered:
@@ -230,17 +248,39 @@ class RequestVerdicts:
 class _BatchRun:
     """Runs the requests of one message. `context` has the policy that their rows have led to."""
 
-    def __init__(self, model: BatchedModel, context: CallContext, size: ChunkSize, *, tensors: bool) -> None:
+    def __init__(
+        self, model: BatchedModel, context: CallContext, size: ChunkSize, *, tensors: bool, is_piece: bool
+    ) -> None:
+        self._is_piece = is_piece
         self._model, self.context, self._chunk_size, self._tensors = model, context, size, tensors
 
     def outputs(self, batch: Batch) -> Encoded:
         """Those of the requests without an error. It adds errors and notes to the batch."""
         if self.context.row_errors:
             return self._good_rows(batch)
-        return self._each_request(batch) if self.context.policy.whole else self._all_requests(batch)
+        return self._retrying(self._requests, batch)
 
     def results(self, batch: Batch) -> Results:
         """The results of a batch of one request, unless that gets an error. Raises Expired."""
+        return self._retrying(self._results, batch)
+
+    def _retrying(self, run: Callable[[Batch], T], batch: Batch) -> T:
+        """If the rows show that they need one call, they run again, without their errors so far."""
+        errors, row_errors = dict(batch.errors), dict(batch.row_errors)
+        try:
+            return run(batch)
+        except RowsInteract:
+            batch.errors.clear()
+            batch.errors.update(errors)
+            batch.row_errors.clear()
+            batch.row_errors.update(row_errors)
+            self.context = self.context.with_policy(self.context.policy.interacting("the output").in_one_call())
+        return run(batch)
+
+    def _requests(self, batch: Batch) -> Encoded:
+        return self._each_request(batch) if self.context.policy.whole else self._all_requests(batch)
+
+    def _results(self, batch: Batch) -> Results:
         parts: list[Part] = []
         try:
             self._run_all(batch, lambda positions, columns: parts.append((positions, Results(columns))))
@@ -318,11 +358,13 @@ class _BatchRun:
     def _run(self, rows: Group, positions: Sequence[int], batch: Batch, add: AddOutputs) -> None:
         """Run one chunk. Its outputs go to `add`, and its errors to the batch."""
         try:
+            if self._is_piece and self.context.policy.whole:
+                raise ModelFailed(_IN_PIECES)
             results = self._model.run(rows, self.context)
         except Expired as expired:
             self.context = self.context.with_policy(expired.policy)
             raise
-        except (ModelFailed, RowsInteract) as error:  # one request may have most of the rows: retry each request alone
+        except ModelFailed as error:  # one request may have most of the rows: retry each request alone
             each = list(merging.by_request(rows, positions, list(map(batch.request_of, positions))))
             if len(each) == 1:
                 batch.errors.setdefault(batch.request_of(positions[0]), ModelFailed(str(error)))

@@ -25,7 +25,7 @@ from idunno.client.serving.tables import partition_of, table_of
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import find_model, upstream
 from idunno.models.kinds.unknown import NoSingleModel
-from idunno.models.signature import Signature
+from idunno.models.signature import Signature, may_need_one_call
 
 if TYPE_CHECKING:
     from idunno.formats.outputs import Form
@@ -108,7 +108,8 @@ class LocalModel(Predictor):
         scoring, rows = Scoring(plan, self._backend, tensors=tensors, source="the input"), row_count(data)
         if rows == 0:
             return []
-        if rows is not None and not plan.per_partition and may_split(data, plan.signature):
+        is_one_request = plan.per_partition or may_need_one_call(plan.signature)
+        if rows is not None and not is_one_request and may_split(data, plan.signature):
             return scoring.outputs(data).values
         return scoring.of_request(*encoded(data, plan.signature, plan.sent)).values
 

@@ -20,7 +20,7 @@ from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, ModelFail
 from idunno.client.engines.backends import Backend
 from idunno.client.engines.pieces import Scores
 from idunno.client.engines.requests import Plan
-from idunno.client.serving.pieces import rows_of
+from idunno.client.serving.pieces import kind_of_piece, rows_of
 from idunno.client.serving.predictions import ROWS_MAX, encoded
 from idunno.client.serving.python_input import takes_arrow
 from idunno.client.serving.tables import MemoryTable, partition_of, table_of, write_arrow
@@ -160,9 +160,10 @@ class Scoring:
         if isinstance(part, pa.Table) and takes_arrow(partition_of(part), plan.signature, plan.sent):
             file = io.BytesIO()
             write_arrow(file, part)
-            scores = self.of_request(file.getvalue(), "arrow")
+            content, kind = file.getvalue(), "arrow"
         else:
-            scores = self.of_request(*encoded(part, plan.signature, plan.sent))
+            content, kind = encoded(part, plan.signature, plan.sent)
+        scores = self.of_request(content, kind if plan.per_partition else kind_of_piece(kind, plan.signature))
         count = count_of(scores.values) + len(scores.errors)
         if count != len(rows) or not all(0 <= row < count for row in scores.errors):
             raise Conflict(f"{plan.model} returned {count} outputs for {len(rows)} rows: use `infer`")

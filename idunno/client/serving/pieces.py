@@ -7,7 +7,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from idunno.client.serving.python_input import values_wanted
-from idunno.models.signature import JSON, Signature
+from idunno.models.options import PIECE
+from idunno.models.signature import JSON, Signature, may_need_one_call
 
 
 def row_count(data: Any) -> int | None:
@@ -30,6 +31,11 @@ def may_split(data: Any, signature: Signature) -> bool:
         return False
     row_axes = 0 if values_wanted(signature) == 1 else max(1, *(len(one.row_shape) for one in signature.inputs))
     return _axes(data) > row_axes
+
+
+def kind_of_piece(kind: str, signature: Signature) -> str:
+    """A piece must fail, and not run as a whole request, if its rows turn out to interact."""
+    return kind + PIECE if may_need_one_call(signature) else kind
 
 
 def _axes(data: Any) -> int:

@@ -30,7 +30,7 @@ from idunno.client.serving.applications import list_applications
 from idunno.client.serving.documents import documents_of, pack_documents
 from idunno.client.serving.failures import check_deployed
 from idunno.client.serving.job_input import stored_name
-from idunno.client.serving.pieces import may_split, row_count, rows_of
+from idunno.client.serving.pieces import kind_of_piece, may_split, row_count, rows_of
 from idunno.client.serving.python_input import index_of, open_path, open_value
 from idunno.client.serving.signatures import stored_signature
 from idunno.client.tables.formats import new_table
@@ -183,6 +183,7 @@ class Predictions(Base):
             if len(content) > BYTES_MAX and count > 1:
                 step = max(1, count * BYTES_MAX // (2 * len(content)))
                 continue
+            kind = kind_of_piece(kind, signature)
             try:
                 piece = await self._predict(replace(request, kind=kind), content, self._deadline())
             except (InvalidArgument, ModelFailed) as error:

@@ -37,6 +37,7 @@ class BuiltInPredictor(Predictor):
     restore: Restore | None = None
     explainer: Explainer = NO_EXPLAINER
     is_library: bool = False  # none of its steps is code of its owner
+    builds_frame: bool = False  # its code makes a DataFrame, perhaps of its batch
     classes: Sequence[str] = ()  # as in Signature
     warnings: Sequence[str] = ()  # as in Signature
     applies_missing: bool = False  # the number in model.toml

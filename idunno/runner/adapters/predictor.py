@@ -63,6 +63,7 @@ class PredictorModel(Model):
         self.takes_any_strides = predictor.restore is not None
         self.checks_cells = predictor.independent == ROW_WISE
         self.is_table_code = predictor.form in _TABLE_FORMS and not (predictor.is_graph or predictor.independent)
+        self.is_library = predictor.is_library
         self.explainer = predictor.explainer
         self.slots = predictor.slots
         self.web = predictor.web

@@ -108,9 +108,15 @@ def _with_merging(signature: Signature, predictor: BuiltInPredictor) -> Signatur
     if policy.mode is Mode.ALONE:
         return signature.with_batching(replace(policy, merged=False))
     merged = bool(predictor.independent) or predictor.is_graph or policy.is_specified
-    if predictor.form == "frame" and not (merged or predictor.is_library):  # no sample proves it row-wise
-        policy = policy.decide(Mode.ALONE, Reason.UNDECLARED).in_one_call()
-    return signature.with_batching(replace(policy, merged=merged))
+    return _with_one_call(signature.with_batching(replace(policy, merged=merged)), predictor)
+
+
+def _with_one_call(signature: Signature, predictor: BuiltInPredictor) -> Signature:
+    """No sample proves that an owner's DataFrame code works row by row."""
+    policy, uses_frame = signature.batching, predictor.form == "frame" or predictor.builds_frame
+    if policy.mode is Mode.ALONE or policy.merged or predictor.is_library or not uses_frame:
+        return signature
+    return signature.with_batching(policy.decide(Mode.ALONE, Reason.UNDECLARED).in_one_call())
 
 
 def with_declared(signature: Signature, predictor: BuiltInPredictor) -> Signature:
@@ -119,6 +125,7 @@ def with_declared(signature: Signature, predictor: BuiltInPredictor) -> Signatur
     still share their jobs."""
     if signature.batching.merged is None:
         signature = _with_merging(signature, predictor)
+    signature = _with_one_call(signature, predictor)
     training = predictor.restore.training if predictor.restore is not None else None
     if training is not None and takes_raw(signature) and not (signature.schema or predictor.mlflow_version):
         signature = replace(signature, schema=tuple(predictor.schema))

@@ -1,7 +1,7 @@
 """Divides rows into calls of any Model, as the context's policy says.
 
 While the policy is undecided, rows run one at a time. As soon as two have different outputs, the
-batch-invariance check decides. Equal outputs would show nothing.
+batch-invariance check decides. Equal outputs would show nothing, unless a batch has others.
 
 Code that takes a DataFrame gets all rows in one call, so that its outputs are those that its owner
 gets. For it, the check only looks for outputs that no longer belong to their rows.
@@ -220,6 +220,14 @@ class BatchedModel(Model):
             if first and time.perf_counter() - began_s < SLOW_S:
                 context = context.with_policy(self._check_if_distinct(rows, context, first | found))
             first = first or found
+            # Alone, every row of `x - mean(x)` gives 0. Only a batch shows that they differ.
+            may_hide = self.inner.is_table_code and context.unit is Unit.REQUEST and i + 1 == rows.count > 1
+            if may_hide and first and self._may_check(context.policy) and time.perf_counter() - began_s < SLOW_S:
+                with suppress(BatchRejected):
+                    sample = sample_indices(rows.count)
+                    columns = one_call.call(self.inner, rows.take(sample), context)
+                    together = {row: json_row(columns, at) for at, row in enumerate(sample) if row not in first}
+                    context = context.with_policy(self._check_if_distinct(rows, context, first | together))
         return parts, context
 
     def _may_check(self, policy: BatchPolicy) -> bool:

@@ -117,6 +117,8 @@ class Model(ABC):
     """Internal: a string or missing value that it rejects in one row, it rejects in every row."""
     is_table_code = False
     """Internal: if its rows affect each other, that is meant, and not an effect of padding."""
+    is_library = False
+    """Internal: it has no code of its owner, so it takes any piece of a table as it is meant to."""
     truncation: Truncation | None = None
     """For a model that reads only a part of a long input. Its `count` takes rows and a context."""
     unknown_axes: frozenset[str] = frozenset()

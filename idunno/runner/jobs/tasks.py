@@ -101,7 +101,14 @@ class Tasks:
         if model.policy.whole and not plan.one_call and source.count() > 1:
             raise RowsInteract("an earlier release has split the job, but the model needs one call: submit it again")
         encoder = BlockEncoder(columnar=chosen.columnar, typed=chosen.typed)
-        return Task(self, model, task, source, None if task.only_timed else observer).run(encoder)
+        try:
+            return Task(self, model, task, source, None if task.only_timed else observer).run(encoder)
+        except RowsInteract:
+            if task.split is not None or task.skipped is not None or task.last - task.first < source.count():
+                raise
+        # The task is the whole job, so it can still be one call.
+        whole = verdicts.with_verdict(plan, model.policy.interacting("the output").in_one_call())
+        return self._run(model, replace(task, plan=plans.encode(whole)), observer)
 
 
 class Task:

@@ -4,6 +4,7 @@
 #         need not import what it names. An unknown annotation is refused.
 from __future__ import annotations
 
+import ast
 import importlib.util
 import inspect
 import os
@@ -22,6 +23,7 @@ from idunno.base.errors import ModelFailed
 from idunno.models import model_toml
 from idunno.models.kinds.interface import Form, Predictor, Setup
 from idunno.models.signature import TensorSpec
+from idunno.runner.adapters.built_in import extended
 from idunno.runner.signatures.functions import signature_of
 from idunno.runtimes.python.asynchronous import iterated, waited
 from idunno.runtimes.python.keywords import annotation_of, input_arguments, parameters_of
@@ -39,6 +41,8 @@ FORMS: Final[dict[str, Form]] = {
 }
 """Patterns for an annotation in lower case and without module names. The first match wins."""
 POSSIBLE: Final = "np.ndarray, dict[str, np.ndarray], pd.DataFrame, list[str], list[Image], list[bytes] or list[dict]"
+_CONSTRUCTORS: Final = frozenset(("DataFrame", "LazyFrame", "from_dicts", "from_records", "json_normalize"))
+"""Those of pandas and Polars."""
 _NO_ATTRIBUTE: Final = re.compile(r"'numpy\.\w+' object has no attribute '(\w+)'")
 _WANTS_STRING: Final = re.compile(r"\bstr(ing)?\b.*\b(numpy\.\w+|bytes-like)|ufunc .*(<U\d|StrDType)")
 """The TypeErrors of `re`, `str.join` and `+` for an array in place of a string."""
@@ -56,7 +60,8 @@ def _find_predictor(setup: Setup, listed: Sequence[str]) -> Predictor:
     stream = _stream_of(module, model, listed)
     if stream is None:
         predict = _predict_of(module, model, setup, listed)
-        return with_row_classes(predictor(*predict, listed), setup, {"predict": predict[1:]})
+        found = with_row_classes(predictor(*predict, listed), setup, {"predict": predict[1:]})
+        return _with_frames(found, predict[1], setup)
     call, function, parameter = stream
     is_function = callable(model) and len(input_arguments(function, listed)) == 1  # `load` returned `predict`
     if setup.api or hasattr(module, "predict") or hasattr(model, "predict") or is_function:
@@ -66,10 +71,25 @@ def _find_predictor(setup: Setup, listed: Sequence[str]) -> Predictor:
         more = [one for one in parameters_of(function, listed) if one.name not in names]
         optional = [msgspec.structs.replace(one, required=False) for one in more]  # `predict` runs without them
         found = replace(found, stream=call, parameters=[*found.parameters, *optional])
-        return with_row_classes(found, setup, {"stream": stream[1:], "predict": predict[1:]})
+        found = with_row_classes(found, setup, {"stream": stream[1:], "predict": predict[1:]})
+        return _with_frames(found, predict[1], setup)
     found = predictor(call, function, parameter, listed, of_one=True)
     found = replace(found, stream=call, stream_only=True, one_at_a_time="it has only a stream generator")
     return with_row_classes(found, setup, {"stream": stream[1:]})
+
+
+def _with_frames(found: Predictor, function: Callable[..., Any], setup: Setup) -> Predictor:
+    """Marks code for tables whose module names a DataFrame's constructor. Code for texts or files
+    uses one only for its outputs."""
+    if found.form not in ("array", "arrays", "values"):
+        return found
+    files = {
+        setup.entry,
+        setup.folder.joinpath(*str(getattr(function, "__module__", "")).split(".")).with_suffix(".py"),
+    }
+    nodes = (node for file in files if file.is_file() for node in ast.walk(ast.parse(file.read_bytes())))
+    names = (getattr(node, "attr", None) or getattr(node, "name", None) for node in nodes)  # `pd.X`, or an import of X
+    return replace(extended(found), builds_frame=not _CONSTRUCTORS.isdisjoint(names))
 
 
 def _stream_of(

@@ -4,13 +4,35 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
+
+import numpy as np
 
 from idunno.models.columns import samples_of
 from idunno.models.signature import JSON, TensorSpec
 from idunno.runtimes.tabular.columns import UNKNOWN, Name, TrainedColumn, categorical
 from idunno.runtimes.tabular.predictor import TablePredictor
 from idunno.runtimes.tabular.restore import Restorer
+
+_TRANSFORMS: Final = [
+    "C",
+    "I",
+    "Q",
+    "Treatment",
+    "Sum",
+    "Diff",
+    "Helmert",
+    "Poly",
+    "bs",
+    "cc",
+    "cr",
+    "te",
+    "poly",
+    "center",
+    "scale",
+    "standardize",
+]
+"""Those of patsy and formulaic. They keep the statistics of the training."""
 
 
 def of_formula(results: Any, call: Callable[[Any], Any]) -> TablePredictor | None:
@@ -24,11 +46,20 @@ def of_formula(results: Any, call: Callable[[Any], Any]) -> TablePredictor | Non
     table, terms = pandas.DataFrame(table), formula.rpartition("~")[2]
     # A name before a parenthesis is a function, such as C. Q("a b") and `a b` quote a column.
     quoted = {"".join(found) for found in re.findall(r"""Q\(\s*(?:"(.*?)"|'(.*?)')|`(.*?)`""", terms)}
-    plain = re.findall(r"(?<![\w.])([^\W\d]\w*)\b(?!\s*(?:\(|=[^=]))", re.sub(r"""(["'`]).*?\1""", "", terms))
+    code = re.sub(r"""(["'`]).*?\1""", "", terms)
+    plain = re.findall(r"(?<![\w.])([^\W\d]\w*)\b(?!\s*(?:\(|=[^=]))", code)
     columns: dict[Name, TrainedColumn] = {name: _column(table[name]) for name in table if name in {*quoted, *plain}}
     spec = TensorSpec("table", JSON, (None,), 0, "columns", tuple(map(str, columns)))
     samples = samples_of({str(name): column.categories for name, column in columns.items()})
-    return TablePredictor(call, "frame", [spec], samples=samples, restore=Restorer(columns, has_types=False))
+    restore = Restorer(columns, has_types=False)
+    return TablePredictor(call, "frame", [spec], samples=samples, restore=restore, is_library=is_plain(code))
+
+
+def is_plain(code: str) -> bool:
+    """Whether a formula's terms use no function, attribute or subscript that may mix rows."""
+    used = re.findall(r"[\w.]*\.\s*[^\W\d]\w*|[^\W\d]\w*(?=\s*\()|[\w)]\s*\[", code)
+    of_numpy = (getattr(np, re.sub(r"^(np|numpy)\.", "", name), None) for name in used if name not in _TRANSFORMS)
+    return all(isinstance(one, np.ufunc) and one.signature is None for one in of_numpy)
 
 
 def _column(cells: Any) -> TrainedColumn:

@@ -237,9 +237,9 @@ def test_the_check_allows_only_rounding(serve, returned, batched):
     assert (verdict.batched, verdict.whole) == (batched, not batched)
 
 
-def test_a_request_that_shows_interaction_in_other_table_code_is_refused(serve):
+def test_a_request_that_shows_interaction_in_other_table_code_gets_one_call(serve):
     process = Process(serve("def predict(batch: list[float]): return np.cumsum(batch)").child.model())
-    assert process([1, 2, 3], [4]) == ["model-failed", [4]]
+    assert process([1, 2, 3], [4]) == [[1, 3, 6], [4]]
 
 
 def test_texts_that_affect_each_other_as_by_padding_run_one_by_one(serve):

@@ -60,6 +60,11 @@ def test_no_verdict_of_an_earlier_release_splits_dataframe_code(stored):
     assert Verdict(True, whole=False).applied_to(policy) == policy
 
 
+def test_a_pipeline_that_an_earlier_release_has_split_is_not_refused_for_its_stored_flag():
+    stored = Signature("sklearn", (), (), merged=False, whole=True, batched=True, why=Reason.PASSED.value)
+    assert (stored.batching.whole, stored.batching.mode) == (False, Mode.TOGETHER)
+
+
 @pytest.mark.parametrize("reason", [Reason.UNDECLARED, Reason.UNCHECKED])
 def test_earlier_releases_read_code_that_gets_one_call_as_interacting(reason):
     assert reason.value.endswith(Reason.INTERACT.value.format(""))

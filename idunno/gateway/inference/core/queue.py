@@ -20,7 +20,7 @@ from idunno.base.errors import Exhausted
 from idunno.gateway.inference.core.parts import RequestPart, SplitRequest
 from idunno.gateway.inference.core.request import Body, InferenceRequest, PackedRows, Relayed, StreamStep
 from idunno.ipc.chunk_size import ChunkSize
-from idunno.models.signature import Signature
+from idunno.models.signature import Signature, may_need_one_call
 
 WAITING_MAX: Final = 65_536
 """The limit on queued rows and files. A model that needs a queue cannot serve more in time."""
@@ -88,7 +88,9 @@ class Queue:
         subqueue = self._subqueues.get(key)
         if subqueue is None:
             subqueue = self._add_subqueue(key)
-        may_split = rows > 1 and request.count == 1 and (self.signature is None or not self.signature.batching.whole)
+        may_split = (
+            rows > 1 and request.count == 1 and (self.signature is None or not may_need_one_call(self.signature))
+        )
         if may_split and isinstance(content, PackedRows) and rows > (limit := subqueue.batch_rows()):
             parts: deque[InferenceRequest] = deque(SplitRequest(request, content, limit).parts)
         else:

@@ -2,10 +2,13 @@
 # ruff: noqa: F811
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import joblib
 import numpy as np
 import pandas
 import pytest
+from msgspec.structs import replace
 from sklearn.base import clone
 from sklearn.calibration import CalibratedClassifierCV
 from sklearn.compose import TransformedTargetRegressor, make_column_transformer
@@ -23,7 +26,9 @@ from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import FunctionTransformer, OneHotEncoder, StandardScaler
 from sklearn.svm import SVC
 
+from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runtimes.common import row_wise
+from idunno.runtimes.tabular.formulas import of_formula
 from tests.support.python_models import Process, serve  # noqa: F401
 
 RNG = np.random.default_rng(0)
@@ -73,8 +78,28 @@ def test_only_listed_classes_are_merged(merged, model):
 def test_only_a_step_of_its_owner_gives_a_pipeline_one_call_for_a_job(tmp_path, serve, step, whole):
     table = pandas.DataFrame(X, columns=list("abc"))
     joblib.dump(make_pipeline(step, Ridge()).fit(table, Y), path := tmp_path / "m.joblib")
-    policy = serve(path).signature.batching
-    assert (policy.whole, policy.is_batched) == (whole, not whole)
+    served = serve(path)
+    of_earlier_release = replace(served.signature, whole=True, batched=True, merged=step.__class__ is StandardScaler)
+    for policy in (served.signature.batching, BatchedModel(served.child.model().inner, of_earlier_release).policy):
+        assert (policy.whole, policy.is_batched) == (whole, not whole)
+
+
+@pytest.mark.parametrize(
+    ("terms", "is_plain"),
+    [
+        ("x", True),
+        ("C(a, Treatment(1)) * np.log(x) + I(x ** 2.5) + center(z)", True),
+        ("own(x)", False),
+        ("I(x - x.mean())", False),
+        ("I((x + 1).rank())", False),
+        ("I(x - np.mean(x))", False),
+        ("I(x / x.size)", False),
+        ("I(x[::-1])", False),
+    ],
+)
+def test_a_formula_is_a_library_model_unless_it_calls_other_code(terms, is_plain):
+    results = SimpleNamespace(model=SimpleNamespace(data=SimpleNamespace(formula=f"y ~ {terms}", frame={"x": [1.0]})))
+    assert of_formula(results, len).is_library is is_plain
 
 
 @pytest.mark.slow
