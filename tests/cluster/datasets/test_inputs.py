@@ -132,6 +132,14 @@ def test_dataframe_code_gets_a_single_file_in_one_call_and_no_second_file(lake):
     assert lake.run("repeats", per_file=True).scored == 1
 
 
+def test_per_file_may_be_added_to_a_run_that_keeps_history(lake):
+    lake.put("a.csv", {"x": [1.0, 2.0], "z": 0})
+    lake.run("double", keep_history=True)
+    lake.put("b.csv", {"x": [10.0, 20.0], "z": 0})
+    assert lake.run("double", keep_history=True, per_file=True).scored == 1
+    assert len(lake.table()) == 4
+
+
 def test_images_equal_an_ordinary_job(lake):
     lake.client.deploy("digits", TOP / "examples" / "digits" / "digits.onnx")
     for at, name in enumerate(["_DSC1.png", "b.png", "c.png", "more/d.png"]):
