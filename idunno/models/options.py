@@ -13,9 +13,9 @@ from idunno.base.errors import InvalidArgument, TooLarge
 
 BYTES_MAX: Final = 16 * 1024
 """Each batch and each lease carries them."""
-PIECE: Final = "+piece"
-"""Ends the kind of a request that has only some of its caller's rows. See `typed_kind` for why it
-is no option."""
+PIECE: Final = ":piece"
+"""Ends the kind of a request that has only some of its caller's rows. Earlier releases still find
+the format before it, as in `typed_kind`, but would refuse an option."""
 
 
 class BatchOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

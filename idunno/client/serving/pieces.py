@@ -35,7 +35,7 @@ def may_split(data: Any, signature: Signature) -> bool:
 
 def kind_of_piece(kind: str, signature: Signature) -> str:
     """A piece must fail, and not run as a whole request, if its rows turn out to interact."""
-    return kind + PIECE if may_need_one_call(signature) else kind
+    return kind + PIECE if may_need_one_call(signature) and signature.training is None else kind
 
 
 def _axes(data: Any) -> int:

@@ -43,6 +43,7 @@ from idunno.runner.jobs.model_notes import noting
 from idunno.runner.jobs.sources import InThread, Skipping, Sources, read_chunk, read_chunks, row_width
 from idunno.runner.jobs.tally import Tally, with_advice
 from idunno.runner.jobs.task_output import TaskOutput
+from idunno.runner.jobs.threads import on_all_cores
 from idunno.runner.jobs.time_slicer import LAST_CHUNK_RATIO, TimeSlicer
 from idunno.runner.jobs.turns import Turns
 
@@ -273,7 +274,8 @@ class Task:
         if len(parts) > 1:
             raise self._whole_error("the rows have different shapes")
         try:
-            found = self._model.run(parts[0][0], self.context)
+            with on_all_cores():
+                found = self._model.run(parts[0][0], self.context)
         except Resized as resized:
             if whole.kept is not None or rows != range(self._source.count()):
                 raise InvalidArgument(f"{resized}, but kept columns and stages need one for each row") from resized

@@ -12,6 +12,7 @@ import numpy as np
 
 from idunno.inputs.common.rows import Array
 from idunno.models.signature import COMPILED
+from idunno.runner.jobs.threads import map_blocks
 from idunno.runner.patching.hooks import LIBRARIES
 from idunno.runtimes.common.tables import class_of, library_of
 from idunno.runtimes.compiled import boosters, estimators, steps
@@ -196,7 +197,7 @@ class _Blocks:
         if not self._compiler.takes_blocks:
             raise Unsupported("the library is faster for a large batch with so many sparse features")
         firsts = range(0, rows.count, self._step)
-        return _joined([self._block(rows, slice(first, first + self._step)) for first in firsts])
+        return _joined(map_blocks(lambda first: self._block(rows, slice(first, first + self._step)), firsts))
 
     def _block(self, rows: Any, some: slice) -> Any:
         matrix = rows.read(self._features, some, self._absent)

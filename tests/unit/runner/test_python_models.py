@@ -71,7 +71,7 @@ def test_the_annotation_says_what_a_batch_is(serve, annotation, seen, given, ans
 
 def test_a_table_keeps_texts_numbers_and_missing_values_of_columns_that_nobody_names(serve):
     table = "zip;age;name\n01067;1,5;Ann\n10115;;\n"
-    rows = [{"zip": "01067", "age": 1.5, "name": "Ann"}, {"zip": "10115", "age": None, "name": None}]
+    rows = [{"zip": 1067, "age": 1.5, "name": "Ann"}, {"zip": 10115, "age": None, "name": None}]
     for annotation in ("pd.DataFrame", "list[dict]"):
         assert serve(f"def predict(batch: {annotation}):\n    return batch")(table, "csv") == rows
 

@@ -5,9 +5,12 @@ from __future__ import annotations
 
 import os
 
+import numpy as np
 import pytest
+from sklearn.ensemble import RandomForestRegressor
 from threadpoolctl import threadpool_limits
 
+from idunno.runner.jobs.threads import on_all_cores
 from tests.support.seeds import seeds
 from tests.unit.runtimes.in_place.observations import accelerated, difference
 from tests.unit.runtimes.in_place.random_models import RECIPES
@@ -47,3 +50,13 @@ def test_short_programs_cannot_tell_that_they_are_accelerated():
 @pytest.mark.lengthy
 def test_long_programs_cannot_tell_that_they_are_accelerated(recipe):
     assert compiled_share([(recipe, seed) for seed in SEEDS], rounds=5) > 0.05
+
+
+def test_blocks_on_several_threads_give_the_same_outputs(monkeypatch):
+    monkeypatch.setenv("OMP_NUM_THREADS", "3")
+    rows = np.random.default_rng(0).normal(size=(40_000, 30))
+    model = RandomForestRegressor(5, max_depth=4, random_state=0).fit(rows[:200], rows[:200, 0])
+    expected = model.predict(rows)
+    with accelerated() as accelerator, on_all_cores():
+        assert all(np.array_equal(model.predict(rows), expected) for _ in range(6))
+    assert sum(part.compiled_calls for part in accelerator.usage.parts())
