@@ -5,6 +5,7 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
+from itertools import count
 from shlex import quote
 from typing import TYPE_CHECKING, Final
 from unicodedata import normalize
@@ -217,6 +218,18 @@ def with_unnamed(header: Sequence[str]) -> list[str]:
     return [name or f"Unnamed: {index}" for index, name in enumerate(header)]
 
 
+def numbered(header: Sequence[str]) -> list[str]:
+    """As `with_unnamed`, and with the names that pandas gives to repeated ones: a, a.1, a.2."""
+    names, counts = with_unnamed(header), Counter[str]()
+    taken = set(names)
+    for index, name in enumerate(names if len(taken) < len(names) else ()):
+        if counts[name]:
+            names[index] = next(new for n in count(counts[name]) if (new := f"{name}.{n}") not in taken)
+            taken.add(names[index])
+        counts[name] += 1
+    return names
+
+
 def check_tokenized(names: Sequence[str], inputs: Sequence[str]) -> None:
     """Raises InvalidArgument for strings where the model takes its tokenizer's output."""
     if TOKENS in inputs and TOKENS not in names:
@@ -256,6 +269,8 @@ def possible_columns(header: Sequence[str], names: Sequence[str]) -> dict[str, l
     """For each name, the positions of the columns that match it: exactly, or else ignoring case and
     separators, or else without a unit that one side lacks."""
     exact = _index_by(with_unnamed(header), str)
+    if len(exact) < len(header) and not (set(numbered(header)) - exact.keys()).isdisjoint(names):
+        exact = _index_by(numbered(header), str)  # else a repeated name is ambiguous
     if all(name in exact for name in names):  # as usual; an engine asks for each batch
         return {name: exact[name] for name in names}
     exported, folded, bare = (_index_by(header, key) for key in (_onnx_name, fold_name, bare_name))

@@ -58,7 +58,7 @@ def text(file: IO[bytes]) -> IO[bytes]:
     for odd, encoding in ((1, "utf-16-le"), (0, "utf-16-be")):
         if pairs and sample[odd::2].count(0) * 2 > pairs and not sample[1 - odd :: 2].count(0):
             return _recode(file, encoding)
-    if b"\r" in sample and b"\n" not in sample:
+    if b"\r" in (lines := sample.removesuffix(b"\r\n").removesuffix(b"\n")) and b"\n" not in lines:
         return _converted(file, lambda: (piece.replace(b"\r", b"\n") for piece in _pieces(file)))
     return file
 

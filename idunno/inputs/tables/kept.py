@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.column_matching import ColumnSpec, find_column, with_unnamed
+from idunno.inputs.common.column_matching import ColumnSpec, find_column, numbered
 from idunno.models.results import UNTYPED
 
 
@@ -24,12 +24,9 @@ def kept_columns(header: Sequence[str], want: ColumnSpec) -> dict[str, int]:
         return {}
     if not header:
         raise NoNames
-    names = with_unnamed(header)
+    names = numbered(header)
     indices = range(len(names)) if want.keep_all else [find_column(header, name) for name in want.keep]
-    found = {names[index]: index for index in indices}
-    if len(found) < len(set(indices)):
-        raise InvalidArgument("several columns have the same name, so not all can be kept: give each a unique name")
-    return found
+    return {names[index]: index for index in indices}
 
 
 def of_text(columns: Mapping[str, Any]) -> Any:

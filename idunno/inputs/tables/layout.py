@@ -271,6 +271,8 @@ def _names_with_numbers(record: Record, below: Sequence[Record]) -> bool:
     pairs = [(top, column) for top, column in zip(record, columns, strict=False) if column and not is_missing(top)]
     if any(not is_number(top) and all(map(is_number, column)) for top, column in pairs):
         return True
+    if any(_are_years([_as_int(top)]) and not any(map(is_number, column)) for top, column in pairs):
+        return True
     numbers = [_as_int(top) for top, _ in pairs if is_number(top)]
     tops = [top for top in numbers if top is not None]
     cells = [cell for top, column in pairs if is_number(top) for cell in column]

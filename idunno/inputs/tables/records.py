@@ -16,7 +16,7 @@ from idunno.inputs.common.column_matching import (
     has_expected_name,
     is_index,
     match_columns,
-    with_unnamed,
+    numbered,
 )
 from idunno.inputs.common.fields import as_spelled_in, dropped_columns
 from idunno.inputs.common.rows import HEAD_ROWS, NoRows
@@ -53,9 +53,7 @@ def infer_columns(records: Sequence[Record], want: ColumnSpec, signature: Signat
             header, named = ([*header, ""], named[:-1]) if ends_empty else (["", *header], named[1:])
         signature = as_spelled_in(header, signature)
         indices = _used(header, named, body, want, signature)
-        names = names or tuple(map(with_unnamed(header).__getitem__, indices))
-        if len(set(names)) < len(names):
-            raise InvalidArgument(f"several columns have the same name ({listed(header)}): give each a unique name")
+        names = names or tuple(map(numbered(header).__getitem__, indices))
     elif len(indices) != width:
         top = listed(names_of(next(record for record in filled if len(record) == width)))
         raise InvalidArgument(f"the input has {width} columns ({top}), the model expects {listed(names, 9)}")
