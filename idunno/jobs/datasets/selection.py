@@ -94,12 +94,8 @@ class Selection:
 
     def takes(self, name: str) -> bool:
         """Whether a file passes all filters."""
-        return self.matches(name) and self.covers(name)
-
-    def matches(self, name: str) -> bool:
-        """Whether a file passes `--include` and `--exclude`."""
         is_included = not self._include or any(_matches(name, pattern) for pattern in self._include)
-        return is_included and not self.excludes(name)
+        return is_included and not self.excludes(name) and self.covers(name)
 
     def excludes(self, name: str) -> bool:
         return any(_matches(name, pattern) for pattern in self._exclude)

@@ -25,6 +25,7 @@ from idunno.inputs.common.rows import CHECK_ROWS, sample_indices
 from idunno.inputs.tensors.feeds import Group
 from idunno.models.batching import BatchPolicy, Mode, Reason
 from idunno.models.openai import Call, Steps
+from idunno.models.plans import Verdict
 from idunno.models.signature import Signature, declares_tensors
 from idunno.runner.batching import missing_values, one_call, rejections
 from idunno.runner.batching.invariance import Check
@@ -56,6 +57,9 @@ class BatchedModel(Model):
     def context(self, **fields: Any) -> CallContext:
         """With the version's signature and policy."""
         return CallContext(self.signature, self.policy, **fields)
+
+    def policy_for(self, verdict: Verdict | None) -> BatchPolicy:
+        return self.policy if verdict is None else verdict.applied_to(self.policy)
 
     def chunk_rows(self, policy: BatchPolicy) -> int:
         """The most rows to pass to `run` at once."""

@@ -4,18 +4,15 @@ from __future__ import annotations
 
 import os
 
-from msgspec.structs import replace
-
 from idunno.base.errors import RowsInteract
 from idunno.jobs.datasets.pieces import GROUPED
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.models import plans
 from idunno.models.batching import BatchPolicy, Reason
 from idunno.models.kinds import kind
-from idunno.models.plans import Plan
+from idunno.models.plans import Plan, Verdict
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.datasets.reading import SplitReader
-from idunno.runner.jobs import verdicts
 from idunno.runner.jobs.sources import row_width
 
 
@@ -30,8 +27,8 @@ def plan_of(model: BatchedModel, policy: BatchPolicy, spec: DatasetSpec, reader:
     is_whole = needs_one_call(model, policy)
     if is_whole and not spec.per_file:
         raise RowsInteract
-    plan = verdicts.with_verdict(reader.plan(), policy)
-    plan, rows = replace(plan, one_call=is_whole and reader.piece.kind not in GROUPED), reader.count()
+    plan = Plan(Verdict.of(policy), one_call=is_whole and reader.piece.kind not in GROUPED, schema=reader.schema)
+    rows = reader.count()
     if plan.one_call:
         plans.check_one_call(rows, plans.one_call_rows(rows, row_width(plan, model.signature), os.path.getsize(path)))
     return plan

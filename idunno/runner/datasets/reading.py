@@ -171,7 +171,6 @@ class SplitReader(Layer):
         self._skipped = span.text.row if span is not None and span.text is not None else 0
         self.rows = range(count) if span is None else range(span.first - self._skipped, span.last - self._skipped)
         """Of `source`."""
-        self.first_row = span.first if span is not None else 0
         if not 0 <= self.rows.start <= self.rows.stop <= count:
             self.close()
             raise InvalidArgument("it has other rows than the manifest says: score the input into a new output")

@@ -22,7 +22,6 @@ from idunno.jobs.cost import SAMPLE_ROWS, CostProbe
 from idunno.jobs.datasets.pieces import INTERACTING, Scoring, Types, options_of
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.models import options, parameters, plans
-from idunno.models.batching import BatchPolicy
 from idunno.models.columns import listed
 from idunno.models.plans import Plan
 from idunno.models.signature import Signature, rules_of
@@ -150,9 +149,6 @@ class Sampler:
             if self._findings.form == "null" or not is_costly:
                 self._try(path, reader, types)
 
-    def _policy(self, plan: Plan) -> BatchPolicy:
-        return self._model.policy if plan.verdict is None else plan.verdict.applied_to(self._model.policy)
-
     def _try(self, path: str, reader: SplitReader, types: Types) -> None:
         spec = self._request.spec
         try:
@@ -163,7 +159,7 @@ class Sampler:
                 return
             count = Count(path, "", self._rules, self._options, True, Scoring(reader.piece, spec, types, 0))
             counted = plan_source(self._model, count, reader, self._tasks.in_thread)
-            plan = plan_of(self._model, self._policy(plans.decode(counted.plan)), spec, reader, path)
+            plan = plan_of(self._model, self._model.policy_for(plans.decode(counted.plan).verdict), spec, reader, path)
             self._probe = self._measure(path, reader, plan)
             self._plan = plan
             self._notes.append("" if plan.one_call else counted.note)

@@ -35,8 +35,7 @@ class Splits:
         if scoring.piece.is_table_group:
             return self._group(model, request.path, scoring).count(model, scoring)
         reader = self._reader(model, request.path, scoring)
-        verdict = scoring.types.verdict
-        policy = model.policy if verdict is None else verdict.applied_to(model.policy)
+        policy = model.policy_for(scoring.types.verdict)
         if policy.whole and scoring.piece.span is not None:  # an earlier release has planned the run
             raise RowsInteract
         plan = plan_of(model, policy, scoring.spec, reader, request.path)

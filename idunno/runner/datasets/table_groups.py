@@ -69,8 +69,7 @@ class TableGroup:
 
     def count(self, model: BatchedModel, scoring: Scoring) -> RowCount:
         """Raises RowsInteract."""
-        verdict = scoring.types.verdict
-        policy = model.policy if verdict is None else verdict.applied_to(model.policy)
+        policy = model.policy_for(scoring.types.verdict)
         if needs_one_call(model, policy):
             raise RowsInteract
         plan, rows = plans.encode(Plan(Verdict.of(policy))), self.rows(scoring.piece)

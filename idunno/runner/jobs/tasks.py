@@ -328,11 +328,9 @@ class Task:
     def _first_policy(self) -> BatchPolicy:
         """The plan's verdict, else what earlier tasks of the job have found, else the version's."""
         verdict, earlier = self._plan.verdict, self._tasks.verdict
-        if verdict is None:
-            return self._model.policy
-        if verdict.batched is None and earlier is not None and earlier[0] == self._task.path:
+        if verdict is not None and verdict.batched is None and earlier is not None and earlier[0] == self._task.path:
             return earlier[1]
-        return verdict.applied_to(self._model.policy)
+        return self._model.policy_for(verdict)
 
     def _keep(self, found: BatchPolicy) -> None:
         before, self.context = self.context.policy, self.context.with_policy(found)

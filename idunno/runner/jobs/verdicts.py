@@ -24,13 +24,11 @@ Read: TypeAlias = Callable[[Sequence[range]], list[Chunk]]
 
 def checked_rows(model: BatchedModel, count: int) -> list[range]:
     """All that `check_job` may read of `count` rows."""
-    if count < 2 or (model.policy.is_decided and not _is_provisional(model.policy)):
+    policy = model.policy
+    is_provisional = policy.is_batched and not policy.merged and not policy.size
+    if count < 2 or (policy.is_decided and not is_provisional):
         return []
-    return [range(i, i + 1) for i in sample_indices(count)[: model.chunk_rows(model.policy)]]
-
-
-def _is_provisional(policy: BatchPolicy) -> bool:
-    return policy.is_batched and not policy.merged and not policy.size
+    return [range(i, i + 1) for i in sample_indices(count)[: model.chunk_rows(policy)]]
 
 
 def check_job(model: BatchedModel, context: CallContext, count: int, read: Read) -> BatchPolicy:
