@@ -61,12 +61,12 @@ def how_to_declare(batch: bool | str) -> str:
     """A signature does not record in which form its model was deployed, so this names each."""
     value = json.dumps(batch)
     return (
-        f"add the line `batch = {value}` to model.toml (for a single file such as score.py, to score.toml; deploy a "
-        f'fitted object with options={{"batch": {value if isinstance(batch, str) else batch}}})'
+        f"add the line `batch = {value}` to model.toml (score.toml for score.py; "
+        f'options={{"batch": {value if isinstance(batch, str) else batch}}} for a fitted object)'
     )
 
 
-IF_INDEPENDENT: Final = f"if each row's output depends on that row alone, {how_to_declare(batch=True)}"
+IF_INDEPENDENT: Final = f"if its rows are independent, {how_to_declare(batch=True)}"
 
 
 class BatchPolicy(msgspec.Struct, frozen=True, gc=False):

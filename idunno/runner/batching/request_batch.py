@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import IdunnoError
-from idunno.base.text import one_line
+from idunno.base.text import join_notes, one_line
 from idunno.inputs.common.rows import Bad
 from idunno.ipc.inference import BatchResponse, Output, Refusal
 from idunno.runner.batching.merging import Groups
@@ -38,6 +38,7 @@ class Batch(msgspec.Struct, frozen=True):
         """Fail the request that has this row, unless it already has an error."""
         request = self.request_of(index)
         row = index - sum(self.rows[:request])
+        error = join_notes(error, self.notes.get(request, ""))  # how its input was read may explain it
         self.errors.setdefault(request, row_error(cls, error, row, self.rows[request]))
 
     def fail_all(self, error: IdunnoError) -> None:

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from pandas.testing import assert_frame_equal
 
 import idunno
-from idunno.base.errors import InvalidArgument
+from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.inputs.common import record_file, text_head
 from idunno.inputs.tensors.feeds import feeds
 from idunno.models.options import Options
@@ -186,6 +186,14 @@ def test_new_outputs_for_an_index_with_duplicates_keep_their_order(tmp_path):
         2,
         4,
     ]
+
+
+@pytest.mark.slow
+def test_a_request_that_fails_for_a_word_among_numbers_names_it(tmp_path):
+    (tmp_path / "m.py").write_text("import pandas as pd\ndef predict(batch: pd.DataFrame): return batch.amount + 1")
+    (tmp_path / "rows.csv").write_text("id,amount\n1,1\n2,2\n3,about 3\n")
+    with pytest.raises(IdunnoError, match="about 3"):
+        idunno.load(tmp_path / "m.py").predict(tmp_path / "rows.csv")
 
 
 def test_an_estimator_of_an_array_of_objects_goes_by_position(saved):
