@@ -199,7 +199,7 @@ def a_dropped_table_comes_back_with_its_ids(page, client, tmp_path):
     leave(page)
     for job in client.jobs():
         if job.model == "iris":
-            client.forget(client.wait(job.job).job)
+            client.forget(client.wait(job.job, check=False).job)
     client.undeploy("iris")
 
 

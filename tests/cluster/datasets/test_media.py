@@ -62,7 +62,7 @@ def test_results_of_private_files_are_shared_only_on_request(lake):
     lake.deploy("grey")
     lake.client.put(lake.input / "a.csv", "paths/a.csv")
     arguments = {"column": "path", "output": "sdfs:paths-out/"}
-    assert "--share-results" in lake.client.infer("grey", "sdfs:paths/", **arguments).wait().reason
+    assert "--share-results" in lake.client.infer("grey", "sdfs:paths/", **arguments).wait(check=False).reason
     assert lake.client.infer("grey", "sdfs:paths/", share_results=True, **arguments).wait().done == 1
 
 
@@ -89,7 +89,7 @@ def test_links_are_rows_and_a_cut_shard_fails(lake):
     lake.put("0.tar", file.getvalue())
     lake.run("grey", batch_size=3)
     assert outputs(lake) == [*range(6), 1, -1]
-    info = lake.client.infer("grey", lake.input / "0.tar").wait()
+    info = lake.client.infer("grey", lake.input / "0.tar", max_errors=1).wait()
     assert (info.done, info.errors) == (8, 1)
     lake.put("0.tar", file.getvalue()[:6144])
     lake.put("1.tar", shard([9]))
@@ -103,7 +103,7 @@ def test_ordinary_job_takes_a_file_or_a_frame(lake):
     lake.put("a.parquet", frame)
     lake.deploy("grey")
     for data in (lake.input / "a.parquet", frame):
-        job = lake.client.infer("grey", data, column="image", keep=["id"])
+        job = lake.client.infer("grey", data, column="image", keep=["id"], max_errors=1)
         lake.client.save_results(job, lake.folder / "scores.parquet")
         found = pd.read_parquet(lake.folder / "scores.parquet")
         assert found[["id", "output"]].fillna(-1).to_numpy().tolist() == [[7, 1], [8, -1], [9, 3]]

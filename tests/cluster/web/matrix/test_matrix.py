@@ -37,7 +37,8 @@ def test_it_answers_as_under_its_own_command_or_the_difference_is_named(cluster,
     cluster.command("infer", name, str(table), "--output", str(tmp_path / "scores.csv"))
     in_job = pd.read_csv(tmp_path / "scores.csv")["y"].tolist()
 
-    warnings = [line for line in said if line.startswith("warning:")]
+    # A machine without Podman also hears that it cannot build the container that is suggested.
+    warnings = [line for line in said if line.startswith("warning:") and "Podman" not in line]
     if app.differs:
         assert online != own  # else the cell shows nothing
         seen = [line for line in warnings if f"it may run {app.differs}" not in line]  # that is read from the code
