@@ -5,7 +5,7 @@
 # Rule 2: a row with a cell that does not fit becomes a Bad.
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import lru_cache
 from itertools import repeat, zip_longest
 from typing import Any, Final, NamedTuple
@@ -76,8 +76,8 @@ class Typed(Layer):
 
     def declare(self, names: Iterable[str]) -> None:
         """The user gives these columns their types, so they are read like declared ones."""
-        markers = {**dict.fromkeys(names, PANDAS_MARKERS), **self._reading.markers}
-        self._reading = self._reading._replace(markers=markers)
+        given: dict[Name, Collection[str]] = dict.fromkeys(names, PANDAS_MARKERS)
+        self._reading = self._reading._replace(markers={**given, **self._reading.markers})
 
     def observe(self, rows: range, evidence: dict[Name, Any]) -> int:
         """Add what these rows show to the `evidence` of each column. Returns the valid rows."""

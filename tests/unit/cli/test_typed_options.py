@@ -31,4 +31,6 @@ def test_the_typed_options_of_a_command_are_those_that_it_takes():
 
 
 def test_the_typed_options_of_a_schedule_are_those_of_a_dataset_job():
-    assert {*DatasetOptions.__annotations__, "model", "input", "output", "refuses_deletion"} == set(DatasetSpec.__struct_fields__)
+    assert {*DatasetOptions.__annotations__, "model", "input", "output", "refuses_deletion"} == set(
+        DatasetSpec.__struct_fields__
+    )
