@@ -95,6 +95,8 @@ _THOUSANDS: Final = re.compile(r"[+-]?\d{1,3}((,\d{3})+\.\d*|(,\d{2,3})+,\d{3}(\
 """Indian notation groups by two digits: 12,34,567."""
 _GERMAN: Final = re.compile(r"[+-]?\d{1,3}(\.\d{3})+,\d+")
 
+_ADDRESS: Final = re.compile(r"[12]?\d\d?(\.[12]\d\d){3}")
+"""Of IPv4, which would pass for a number with points between thousands."""
 _POINTS: Final = re.compile(r"[+-]?[1-9]\d{0,2}(\.\d{3})+")
 POINT_HINT: Final = (
     "may have a decimal point or a point between thousands: write numbers without points between thousands, and commas "
@@ -130,7 +132,8 @@ UNKNOWN: Final = Notation(",", is_ambiguous=True)
 def notation_of(cells: Iterable[str], unclear: Notation) -> Notation:
     """That of some numbers in a semicolon file. `unclear`: if all their marks are as in 1.500."""
     marked = {cell.strip() for cell in cells if "," in cell or "." in cell}
-    if any("," not in cell and not may_be_grouped(cell) for cell in marked):
+    are_addresses = marked and all(map(_ADDRESS.fullmatch, marked))
+    if are_addresses or any("," not in cell and not may_be_grouped(cell) for cell in marked):
         return Notation()
     if any(_DECIMAL.fullmatch(cell) or cell.count(".") > 1 for cell in marked):
         return Notation(",", ".")

@@ -5,7 +5,6 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
-from itertools import count
 from shlex import quote
 from typing import TYPE_CHECKING, Final
 from unicodedata import normalize
@@ -219,14 +218,16 @@ def with_unnamed(header: Sequence[str]) -> list[str]:
 
 
 def numbered(header: Sequence[str]) -> list[str]:
-    """As `with_unnamed`, and with the names that pandas gives to repeated ones: a, a.1, a.2."""
+    """As `with_unnamed`, and with the names that pandas gives to repeated ones: a, a.1, a.2.
+    Columns without a name come last."""
     names, counts = with_unnamed(header), Counter[str]()
     taken = set(names)
-    for index, name in enumerate(names if len(taken) < len(names) else ()):
-        if counts[name]:
-            names[index] = next(new for n in count(counts[name]) if (new := f"{name}.{n}") not in taken)
-            taken.add(names[index])
-        counts[name] += 1
+    for index in sorted(range(len(names)), key=lambda at: not header[at]) if len(taken) < len(names) else ():
+        name = names[index]
+        while counts[name] and names[index] in taken:
+            names[index], counts[name] = f"{name}.{counts[name]}", counts[name] + 1
+        counts[name] = counts[name] or 1
+        taken.add(names[index])
     return names
 
 

@@ -135,6 +135,7 @@ def _table_share(sample: _Sample) -> float:
             is_table = width > 2 or not any(map(is_number, rows[0]))  # else they may be decimal commas
         else:
             is_even = all(len(row) == width and not any(cell[:1] == " " for cell in row) for row in rows)
+            is_even = is_even and (width > 2 or len(filled[0][0].split()) > 1)  # else as Doe,Jane below name
             is_table = is_even and sample.dialect.separator in ",\t"  # the others also join the tags in a cell
         if not is_table:
             return 0.0

@@ -102,7 +102,7 @@ def is_blank(record: Record) -> bool:
 
 
 def is_comment(record: Record) -> bool:
-    return bool(record) and str(record[0]).lstrip().startswith("#")
+    return bool(record) and str(record[0]).lstrip().startswith("#") and not is_missing(record[0])
 
 
 def with_full_rows(records: list[list[str]]) -> list[list[str]]:
@@ -117,8 +117,9 @@ def with_full_rows(records: list[list[str]]) -> list[list[str]]:
     full = [[*record, *[""] * (width - len(record))] if record else record for record in records[at + 1 :]]
     if any(map(is_number, top)) and not _names_with_numbers(top, full):  # a row, which may end in a separator
         return [*records[:at], top[:usual], *records[at + 1 :]] if is_blank(top[usual:]) else records
-    is_prose = _is_prose(top) and not _is_prose(below[0])
-    is_title = all(len(record) != width for record in below) and (is_prose or _has_names(below[0], below[1:]))
+    is_sentence = _has_words(top) and _is_prose(top) and not _is_prose(below[0])
+    is_remark = is_sentence or (is_comment(top) and _has_names(below[0], below[1:]))
+    is_title = is_remark and all(len(record) != width for record in below)
     return records if is_title else [*records[: at + 1], *full]
 
 
@@ -247,7 +248,12 @@ def _is_title(record: Record, below: Sequence[Record], width: int) -> bool:
         return False
     if at and is_blank(below[at - 1]) and (len(below[at - 1]) == width or len(record) < width):
         return True
-    return (own == 1 and width > 2) or (own < 2 and _has_names(below[at], below[at + 1 :]))
+    signs = _has_words(record), own == 1 and width > 2, _has_names(below[at], below[at + 1 :])
+    return own < 2 and sum(signs) > 1
+
+
+def _has_words(record: Record) -> bool:
+    return any(len(str(cell).split()) > 1 for cell in record)
 
 
 def _is_prose(record: Record) -> bool:

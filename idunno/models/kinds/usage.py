@@ -47,10 +47,13 @@ _OF_TRANSFORMERS: Final = re.compile(
 )
 """Beside a config.json: the same weights in other formats, and the state of their training."""
 _STEP_NAME: Final = re.compile(
-    r"(?i)scal(er|ing)|encoder|vectori[sz]er|tokeni[sz]er|imputer|(preprocess|normali[sz])(?!ed)"
+    r"(?i)scal(er|ing)|encoder|vectori[sz]er|tokeni[sz]er|imputer|selector|rfe|(preprocess|normali[sz])(?!ed)"
 )
 """What is "preprocessed" or "normalized" is data."""
-_OF_TARGET: Final = re.compile(r"(?i)target|label|output|(^|[\W_])y|y$")
+_OF_FEATURES: Final = re.compile(
+    r"(?i)(x|features?|inputs?|standard|min.?max|one.?hot|tf.?idf)?.?(scaler|encoder|vectori[sz]er|imputer|preprocessor)"
+)
+"""Any other name may be that of the target, as in price_scaler."""
 _IN_PICKLES: Final = re.compile(
     rb"(?P<step>sklearn\.(preprocessing\.(?!_?label)|compose|decomposition|impute|feature_(extraction|selection)"
     rb"|kernel_approximation|random_projection)|category_encoders\.|feature_engine\.|keras[\w.]*preprocessing)[\w.]*"
@@ -58,13 +61,15 @@ _IN_PICKLES: Final = re.compile(
     rb"|kernel_ridge|gaussian_process|mixture|isotonic|dummy|cross_decomposition|semi_supervised)"
     rb"|(?:xgboost|lightgbm|catboost)\.(?P<booster>sklearn|core.{1,4}CatBoost)|Dict(?P<dicts>Vectorizer)"
     rb"|ngram_(?P<texts>range)|feature_(?P<names>names_in_)|Column(?P<frame>Transformer)"
-    rb"|(?:GaussianNB|HistGradient|dual_coef_)(?P<dense>)|sklearn\.preprocessing\._?(?P<labels>label)",
+    rb"|(?:GaussianNB|HistGradient|dual_coef_)(?P<dense>)|sklearn\.preprocessing\._?(?P<labels>label)"
+    rb"|(?P<kind>[A-Z][A-Za-z]{1,20}(Scaler|Encoder|Imputer|izer)|(Power|Quantile)Transformer)",
     re.DOTALL,
 )
 
 
 def signs_in(path: Path) -> frozenset[str]:
-    """What a pickle or a file of skops holds: the groups of _IN_PICKLES, and its steps' modules."""
+    """What a pickle or a file of skops holds: the groups of _IN_PICKLES, and its steps' modules
+    and classes, each after a point."""
     with suppress(InvalidArgument, OSError):  # rule 2
         if path.suffix == ".skops" or is_pickle(path):
             status = path.stat()
@@ -75,8 +80,9 @@ def signs_in(path: Path) -> frozenset[str]:
 @lru_cache(maxsize=NAMED_MAX)
 def _scanned(path: Path, *_version: int) -> frozenset[str]:
     """Several steps of a deploy ask, and a pickle may have gigabytes."""
+    kinds = ("step", "kind")
     found = {(one.lastgroup or "", one[0]) for piece in pieces(path) for one in _IN_PICKLES.finditer(piece)}
-    return frozenset({sign for sign, _ in found} | {text.decode() for sign, text in found if sign == "step"})
+    return frozenset({sign for sign, _ in found} | {f".{text.decode()}" for sign, text in found if sign in kinds})
 
 
 def is_step(path: Path) -> bool:
@@ -84,15 +90,15 @@ def is_step(path: Path) -> bool:
     An imputer or a selector may hold an estimator, so then the name decides."""
     signs, is_named = signs_in(path), bool(_STEP_NAME.search(path.stem))
     if signs & {"model", "booster"}:
-        return is_named and "step" in signs
+        return is_named and any(sign.startswith((".sklearn.impute", ".sklearn.feature_selection")) for sign in signs)
     return bool(signs & {"step", "labels"}) or (is_named and is_pickle(path))
 
 
 def _is_part(step: Path, used: Iterable[Path]) -> bool:
     """Whether a served pipeline has such steps itself. Those of its target come after it."""
-    modules = {sign for sign in signs_in(step) if "." in sign}
-    is_of_target = "labels" in signs_in(step) or _OF_TARGET.search(step.stem)
-    return bool(modules) and not is_of_target and any(modules <= signs_in(one) for one in used)
+    kinds = {sign for sign in signs_in(step) if sign.startswith(".")}
+    is_of_features = "labels" not in signs_in(step) and _OF_FEATURES.fullmatch(step.stem)
+    return bool(kinds and is_of_features) and any(kinds <= signs_in(one) for one in used)
 
 
 def refuse_steps(entry: str, used: Collection[Path], unused: Mapping[str, Path], otherwise: str) -> None:

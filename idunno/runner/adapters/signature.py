@@ -113,7 +113,8 @@ def _with_merging(signature: Signature, predictor: BuiltInPredictor) -> Signatur
 
 def _with_one_call(signature: Signature, predictor: BuiltInPredictor) -> Signature:
     """No sample proves that an owner's DataFrame code works row by row."""
-    policy, uses_frame = signature.batching, predictor.form == "frame" or predictor.builds_frame
+    takes_table = all(len(spec.row_shape) < 2 and spec.meaning != IMAGE for spec in signature.inputs)
+    policy, uses_frame = signature.batching, predictor.form == "frame" or (predictor.builds_frame and takes_table)
     if policy.mode is Mode.ALONE or policy.merged or predictor.is_library or not uses_frame:
         return signature
     return signature.with_batching(policy.decide(Mode.ALONE, Reason.UNDECLARED).in_one_call())

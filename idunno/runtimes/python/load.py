@@ -61,7 +61,7 @@ def _find_predictor(setup: Setup, listed: Sequence[str]) -> Predictor:
     if stream is None:
         predict = _predict_of(module, model, setup, listed)
         found = with_row_classes(predictor(*predict, listed), setup, {"predict": predict[1:]})
-        return _with_frames(found, predict[1], setup)
+        return _with_frames(found, setup)
     call, function, parameter = stream
     is_function = callable(model) and len(input_arguments(function, listed)) == 1  # `load` returned `predict`
     if setup.api or hasattr(module, "predict") or hasattr(model, "predict") or is_function:
@@ -72,22 +72,25 @@ def _find_predictor(setup: Setup, listed: Sequence[str]) -> Predictor:
         optional = [msgspec.structs.replace(one, required=False) for one in more]  # `predict` runs without them
         found = replace(found, stream=call, parameters=[*found.parameters, *optional])
         found = with_row_classes(found, setup, {"stream": stream[1:], "predict": predict[1:]})
-        return _with_frames(found, predict[1], setup)
+        return _with_frames(found, setup)
     found = predictor(call, function, parameter, listed, of_one=True)
     found = replace(found, stream=call, stream_only=True, one_at_a_time="it has only a stream generator")
     return with_row_classes(found, setup, {"stream": stream[1:]})
 
 
-def _with_frames(found: Predictor, function: Callable[..., Any], setup: Setup) -> Predictor:
-    """Marks code for tables whose module names a DataFrame's constructor. Code for texts or files
-    uses one only for its outputs."""
+def _with_frames(found: Predictor, setup: Setup) -> Predictor:
+    """Marks code for tables of which a module names a DataFrame's constructor. Code for texts or
+    files uses one only for its outputs."""
     if found.form not in ("array", "arrays", "values"):
         return found
-    files = {
-        setup.entry,
-        setup.folder.joinpath(*str(getattr(function, "__module__", "")).split(".")).with_suffix(".py"),
-    }
-    nodes = (node for file in files if file.is_file() for node in ast.walk(ast.parse(file.read_bytes())))
+    loaded = (vars(module).get("__file__") for module in list(sys.modules.values()) if type(module) is ModuleType)
+    files = {setup.entry, *(Path(file) for file in loaded if file and file.startswith(f"{setup.folder}/"))}
+    nodes = (
+        node
+        for file in files
+        if file.suffix == ".py" and file.is_file()
+        for node in ast.walk(ast.parse(file.read_bytes()))
+    )
     names = (getattr(node, "attr", None) or getattr(node, "name", None) for node in nodes)  # `pd.X`, or an import of X
     return replace(extended(found), builds_frame=not _CONSTRUCTORS.isdisjoint(names))
 

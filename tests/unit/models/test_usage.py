@@ -243,6 +243,10 @@ SCALER, LINEAR = "sklearn.preprocessing._data", "sklearn.linear_model._ridge"
         ([LINEAR], "gp.pkl", [SCALER, "sklearn.gaussian_process._gpr"], False),
         ([SCALER, LINEAR], "scaler.pkl", [SCALER], False),
         ([SCALER, LINEAR], "scaler_y.pkl", [SCALER], True),
+        ([SCALER, LINEAR], "price_scaler.pkl", [SCALER], True),
+        ([SCALER, "Normalizer", LINEAR], "scaler.pkl", [SCALER, "StandardScaler"], True),
+        ([LINEAR], "logreg_with_scaler.pkl", [SCALER, LINEAR], False),
+        ([LINEAR], "selector.pkl", ["sklearn.feature_selection._from_model", LINEAR], True),
         (["sklearn.impute._base", LINEAR], "scaler.pkl", [SCALER], True),
     ],
 )

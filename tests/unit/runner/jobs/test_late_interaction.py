@@ -75,3 +75,13 @@ def test_table_code_that_builds_a_dataframe_gets_one_call(tmp_path, serve, head,
     served = serve(write(tmp_path / "m", {"model.py": code, "model.toml": toml}))
     assert served.signature.batching.whole is whole
     assert not whole or served(ROWS, task_rows=10) == [101] * 101
+
+
+@pytest.mark.parametrize(("toml", "whole"), [("", True), ('shape = [8, 8, 3]\ntype = "uint8"', False)])
+def test_a_dataframe_in_another_module_counts_unless_the_rows_are_images(tmp_path, serve, toml, whole):
+    files = {
+        "model.py": "import numpy as np, own_features\ndef predict(batch: np.ndarray): return own_features.of(batch)",
+        "own_features/__init__.py": "import pandas as pd\ndef of(x): return pd.DataFrame({'n': [1] * len(x)})",
+        "model.toml": toml,
+    }
+    assert serve(write(tmp_path / "m", files)).signature.batching.whole is whole
