@@ -36,6 +36,8 @@ from idunno.models.plans import Plan
 from idunno.models.signature import DATETIME, Column, Signature, takes_frame
 
 SCAN_ROWS: Final = 16_384
+SCANNED_BYTES_MAX: Final = 128 * 1024 * 1024
+"""One call reads all rows right after the scan for their types, which keeps so much for it."""
 COLUMNS_MAX: Final = 100_000
 """Objects whose keys are ids would make a table whose size is the square of theirs."""
 Name = str | int
@@ -65,7 +67,7 @@ class Typed(Layer):
         self._signature, self._reading, self._schema = signature, reading, schema
         self._names, self._want = names, column_spec(signature)
         self._declared = {column.name: column for column in signature.schema}
-        self._whole: tuple[Chunk, _Cells] | None = None  # a small input is read only once
+        self._scanned: dict[int, tuple[Chunk, _Cells]] = {}  # by first row: what the next reads would parse again
 
     def plan(self) -> Plan:
         return replace(self.source.plan(), schema=self._settle())
@@ -90,13 +92,16 @@ class Typed(Layer):
         return valid
 
     def _scan(self, rows: range) -> Iterator[_Cells]:
-        first, count = rows.start, self.count()
+        first, count, self._scanned = rows.start, self.count(), {}
+        room = SCANNED_BYTES_MAX if self._signature.whole and takes_frame(self._signature) else 0
         while first < rows.stop:
             chunk = self.source.read_arrow(first, min(rows.stop, first + SCAN_ROWS), Budget())
             if not chunk.ids:
                 raise InvalidArgument(f"the input ends before row {first}")
             cells = self._cells(chunk)
-            self._whole = (chunk, cells) if len(chunk.ids) == count else None
+            room = room - cells.arrow.table.nbytes if room > 0 and cells.arrow is not None else 0
+            if room > 0 or len(chunk.ids) == count:
+                self._scanned[first] = chunk, cells
             first += len(chunk.ids)
             yield cells
 
@@ -128,8 +133,10 @@ class Typed(Layer):
 
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
         schema, is_frame = self._settle(), takes_frame(self._signature)
-        if self._whole is not None and (first, last) == (0, self.count()):
-            chunk, cells = self._whole
+        if last == self.count() and first in self._scanned:
+            chunk, cells = self._scanned[first]
+            if len(chunk.ids) < last:  # a small input is read several times
+                del self._scanned[first]
         else:
             chunk = self.source.read_arrow(first, last, budget) if is_frame else self.source.read(first, last, budget)
             cells = self._cells(chunk)

@@ -7,6 +7,7 @@
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterator, Sequence
+from itertools import chain
 from typing import Any, TypeAlias
 
 import numpy as np
@@ -50,7 +51,7 @@ def _concatenate(members: Groups) -> tuple[Group, Sequence[int]]:
         return members[0]
     first = members[0][0]
     rows = {name: concatenate([group.rows[name] for group, _ in members]) for name in first.rows}
-    indices = [index for _, some in members for index in some]
+    indices = list(chain.from_iterable(some for _, some in members))
     return Group(range(len(indices)), rows, first.shared), indices
 
 

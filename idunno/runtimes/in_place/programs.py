@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Hashable, Mapping
 from copy import copy
 from dataclasses import dataclass, replace
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, Literal, TypeAlias
 
 import numpy as np
 
@@ -136,16 +136,8 @@ def of_transformer(model: Any, rows: Matrix) -> Program:
         decline_extreme(matrix := np.asarray(matrix, float), allow_missing=True)
         return csr_of(made.run(matrix)) if made.is_sparse else made.run(matrix)
 
-    blocks = _Blocks(features, compiler, run, 0.0)
+    blocks = _Blocks(features, compiler, run, 0.0, "C")  # as most steps return, so that it needs no copy
     return Program(blocks, blocks.probes)
-
-
-def _joined(blocks: list[Any]) -> Any:
-    if type(blocks[0]) is np.ndarray:
-        return np.concatenate(blocks)
-    from scipy import sparse
-
-    return sparse.vstack(blocks)
 
 
 def _used_columns(step: Any, rows: Matrix) -> list[int]:
@@ -183,7 +175,15 @@ def _exact_steps(model: Any) -> list[Any]:
 class _Blocks:
     """A function of a matrix, applied to a call's rows in blocks that stay in the CPU's cache."""
 
-    def __init__(self, features: Mapping[int, Feature], compiler: Compiler, run: Step, absent: float) -> None:
+    def __init__(
+        self,
+        features: Mapping[int, Feature],
+        compiler: Compiler,
+        run: Step,
+        absent: float,
+        order: Literal["C", "K"] = "K",
+    ) -> None:
+        self._order = order  # of a result of several blocks
         self._features, self._compiler, self._run, self._absent = features, compiler, run, absent
         self._step = compiler.block_rows
         types = [one.dtype for one in features.values()]
@@ -196,8 +196,19 @@ class _Blocks:
             return self._block(rows, slice(0, self._step))
         if not self._compiler.takes_blocks:
             raise Unsupported("the library is faster for a large batch with so many sparse features")
-        firsts = range(0, rows.count, self._step)
-        return _joined(map_blocks(lambda first: self._block(rows, slice(first, first + self._step)), firsts))
+        firsts = range(self._step, rows.count, self._step)
+
+        def block(first: int) -> Any:
+            return self._block(rows, slice(first, first + self._step))
+
+        if type(head := block(0)) is not np.ndarray:
+            from scipy import sparse
+
+            return sparse.vstack([head, *map_blocks(block, firsts)])
+        whole = np.empty_like(head, order=self._order, shape=(rows.count, *head.shape[1:]))
+        whole[: self._step] = head
+        map_blocks(lambda first: np.copyto(whole[first : first + self._step], block(first), "no"), firsts)
+        return whole
 
     def _block(self, rows: Any, some: slice) -> Any:
         matrix = rows.read(self._features, some, self._absent)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from copy import copy
 from functools import cache, partial
 from itertools import accumulate
-from typing import Any, Literal, TypeAlias
+from typing import Any, Final, Literal, TypeAlias
 
 import numpy as np
 
@@ -17,13 +17,20 @@ from idunno.runtimes.in_place.arguments import CSR
 
 Pack: TypeAlias = Callable[[Any, Any], Any]
 """From the computed values and the call's argument to its result."""
+COPIED_MAX: Final = 1 << 20
+"""More values are not copied if they own their memory, which the argument then cannot share."""
 
 
 def packer_like(result: Any) -> Pack:
     """For results of the same kind as this one of the library. Raises Unsupported."""
     if type(result) is np.ndarray and result.ndim and result.flags.writeable:
         shape, dtype, order = (-1, *result.shape[1:]), result.dtype, _order_of(result)
-        return lambda values, given: values.reshape(shape).astype(dtype, order)
+
+        def pack(values: Array, given: Any) -> Array:
+            is_own = values.size > COPIED_MAX and values.flags.owndata and values.shape[1:] == shape[1:]
+            return (values if is_own else values.reshape(shape)).astype(dtype, order, copy=not is_own)
+
+        return pack
     if class_of(result) in CSR:
         return partial(_sparse_like, result)
     if class_of(result) == "pandas.DataFrame" and hasattr(result, "_from_mgr"):

@@ -118,7 +118,9 @@ class ModelSession:
         return result
 
     def _rehearse(self, request: Count | Run) -> None:
-        lease = self._state.lease
+        lease, signature = self._state.lease, self._host.signature
+        if signature is not None and signature.batching.whole:  # no second process will get a task
+            return
         if self._state.is_plan and not (lease.is_dataset or lease.pipeline):  # their files do not last
             self._host.starter.standby.rehearse(self._host.key, request)
 

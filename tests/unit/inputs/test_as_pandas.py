@@ -5,6 +5,7 @@ import io
 import random
 
 import pandas as pd
+import pyarrow.parquet as pq
 import pytest
 import xlsxwriter
 from msgspec.structs import replace
@@ -13,6 +14,10 @@ from pandas.testing import assert_frame_equal
 import idunno
 from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.inputs.common import record_file, text_head
+from idunno.inputs.common.rows import Budget
+from idunno.inputs.formats import open_source
+from idunno.inputs.tables import typed
+from idunno.runner.jobs.sources import read_chunks
 from idunno.inputs.tensors.feeds import feeds
 from idunno.models.options import Options
 from idunno.models.signature import Column, Signature, TensorSpec, Training
@@ -253,3 +258,15 @@ def test_the_rows_do_not_depend_on_where_the_sample_ends(saved, monkeypatch, hea
 
 def test_a_quotation_mark_that_is_never_closed_takes_no_rows(saved):
     assert rows(saved('id,text\n1,"Wow\n' + "2,fine\n" * 1500))[1:] == [{"id": 2, "text": "fine"}] * 1500
+
+
+def test_one_call_gets_the_rows_of_the_scan_without_reading_them_again(tmp_path, monkeypatch):
+    monkeypatch.setattr(typed, "SCAN_ROWS", 4)
+    TABLE.to_parquet(path := tmp_path / "t")
+    source = open_source(str(path), "parquet", rules="2", signature=replace(FRAME, whole=True))
+    source.plan()
+    with monkeypatch.context() as patched:
+        patched.delattr(pq.ParquetFile, "iter_batches")
+        assert_frame_equal(frame_of(read_chunks(source, range(9), Budget())), TABLE)
+    assert_frame_equal(frame_of(read_chunks(source, range(9), Budget())), TABLE)
+    source.close()

@@ -8,6 +8,8 @@ import os
 import numpy as np
 import pytest
 from sklearn.ensemble import RandomForestRegressor
+from sklearn.pipeline import make_pipeline
+from sklearn.preprocessing import StandardScaler
 from threadpoolctl import threadpool_limits
 
 from idunno.runner.jobs.threads import on_all_cores
@@ -55,8 +57,10 @@ def test_long_programs_cannot_tell_that_they_are_accelerated(recipe):
 def test_blocks_on_several_threads_give_the_same_outputs(monkeypatch):
     monkeypatch.setenv("OMP_NUM_THREADS", "3")
     rows = np.random.default_rng(0).normal(size=(40_000, 30))
-    model = RandomForestRegressor(5, max_depth=4, random_state=0).fit(rows[:200], rows[:200, 0])
-    expected = model.predict(rows)
+    model = make_pipeline(StandardScaler(), RandomForestRegressor(5, max_depth=4, random_state=0))
+    expected, scaled = model.fit(rows[:200], rows[:200, 0]).predict(rows), model[0].transform(rows)
     with accelerated() as accelerator, on_all_cores():
         assert all(np.array_equal(model.predict(rows), expected) for _ in range(6))
+        assert np.array_equal(found := model[0].transform(rows), scaled)
+        assert (found.strides, np.shares_memory(found, rows)) == (scaled.strides, False)
     assert sum(part.compiled_calls for part in accelerator.usage.parts())
