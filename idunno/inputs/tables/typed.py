@@ -93,7 +93,8 @@ class Typed(Layer):
 
     def _scan(self, rows: range) -> Iterator[_Cells]:
         first, count, self._scanned = rows.start, self.count(), {}
-        room = SCANNED_BYTES_MAX if self._signature.whole and takes_frame(self._signature) else 0
+        is_one_call = count > SCAN_ROWS and takes_frame(self._signature) and self._signature.batching.whole
+        room = SCANNED_BYTES_MAX if is_one_call else 0
         while first < rows.stop:
             chunk = self.source.read_arrow(first, min(rows.stop, first + SCAN_ROWS), Budget())
             if not chunk.ids:

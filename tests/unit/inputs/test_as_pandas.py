@@ -17,10 +17,10 @@ from idunno.inputs.common import record_file, text_head
 from idunno.inputs.common.rows import Budget
 from idunno.inputs.formats import open_source
 from idunno.inputs.tables import typed
-from idunno.runner.jobs.sources import read_chunks
 from idunno.inputs.tensors.feeds import feeds
 from idunno.models.options import Options
 from idunno.models.signature import Column, Signature, TensorSpec, Training
+from idunno.runner.jobs.sources import read_chunks
 from tests.support.frames import FRAME, frame_of, read_all
 from tests.support.samples.csv_tables import csv_table
 from tests.support.tables import FOUR, TEXT, outcome, port, signature
