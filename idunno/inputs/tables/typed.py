@@ -100,7 +100,8 @@ class Typed(Layer):
             if not chunk.ids:
                 raise InvalidArgument(f"the input ends before row {first}")
             cells = self._cells(chunk)
-            room = room - cells.arrow.table.nbytes if room > 0 and cells.arrow is not None else 0
+            if room > 0:
+                room -= room if cells.arrow is None else cells.arrow.table.nbytes + getattr(chunk.kept, "nbytes", 0)
             if room > 0 or len(chunk.ids) == count:
                 self._scanned[first] = chunk, cells
             first += len(chunk.ids)

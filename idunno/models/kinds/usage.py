@@ -47,13 +47,14 @@ _OF_TRANSFORMERS: Final = re.compile(
 )
 """Beside a config.json: the same weights in other formats, and the state of their training."""
 _STEP_NAME: Final = re.compile(
-    r"(?i)scal(er|ing)|encoder|vectori[sz]er|tokeni[sz]er|imputer|selector|rfe|(preprocess|normali[sz])(?!ed)"
+    r"(?i)scal(er|ing)|encoder|vectori[sz]er|tokeni[sz]er|imputer|(preprocess|normali[sz])(?!ed)"
 )
 """What is "preprocessed" or "normalized" is data."""
-_OF_FEATURES: Final = re.compile(
-    r"(?i)(x|features?|inputs?|standard|min.?max|one.?hot|tf.?idf)?.?(scaler|encoder|vectori[sz]er|imputer|preprocessor)"
+_PLAIN_WORDS: Final = re.compile(
+    r"(?i)([\W_]|x|features?|inputs?|standard|std|robust|min|max|one|hot|tf|idf|pca|rfe(cv)?"
+    r"|scaler|encoder|vectori[sz]er|imputer|selector|preprocess(or|ing))++"
 )
-"""Any other name may be that of the target, as in price_scaler."""
+"""They only say which step a file holds. Another word may name the target, as in price_scaler."""
 _IN_PICKLES: Final = re.compile(
     rb"(?P<step>sklearn\.(preprocessing\.(?!_?label)|compose|decomposition|impute|feature_(extraction|selection)"
     rb"|kernel_approximation|random_projection)|category_encoders\.|feature_engine\.|keras[\w.]*preprocessing)[\w.]*"
@@ -62,7 +63,8 @@ _IN_PICKLES: Final = re.compile(
     rb"|(?:xgboost|lightgbm|catboost)\.(?P<booster>sklearn|core.{1,4}CatBoost)|Dict(?P<dicts>Vectorizer)"
     rb"|ngram_(?P<texts>range)|feature_(?P<names>names_in_)|Column(?P<frame>Transformer)"
     rb"|(?:GaussianNB|HistGradient|dual_coef_)(?P<dense>)|sklearn\.preprocessing\._?(?P<labels>label)"
-    rb"|(?P<kind>[A-Z][A-Za-z]{1,20}(Scaler|Encoder|Imputer|izer)|(Power|Quantile)Transformer)",
+    rb"|(?P<kind>StandardScaler|MinMaxScaler|MaxAbsScaler|RobustScaler|Normalizer|PowerTransformer|QuantileTransformer"
+    rb"|OneHotEncoder|OrdinalEncoder|CountVectorizer|TfidfVectorizer)",
     re.DOTALL,
 )
 
@@ -90,6 +92,7 @@ def is_step(path: Path) -> bool:
     An imputer or a selector may hold an estimator, so then the name decides."""
     signs, is_named = signs_in(path), bool(_STEP_NAME.search(path.stem))
     if signs & {"model", "booster"}:
+        is_named = is_named or bool(_PLAIN_WORDS.fullmatch(path.stem))
         return is_named and any(sign.startswith((".sklearn.impute", ".sklearn.feature_selection")) for sign in signs)
     return bool(signs & {"step", "labels"}) or (is_named and is_pickle(path))
 
@@ -97,7 +100,7 @@ def is_step(path: Path) -> bool:
 def _is_part(step: Path, used: Iterable[Path]) -> bool:
     """Whether a served pipeline has such steps itself. Those of its target come after it."""
     kinds = {sign for sign in signs_in(step) if sign.startswith(".")}
-    is_of_features = "labels" not in signs_in(step) and _OF_FEATURES.fullmatch(step.stem)
+    is_of_features = "labels" not in signs_in(step) and _PLAIN_WORDS.fullmatch(step.stem)
     return bool(kinds and is_of_features) and any(kinds <= signs_in(one) for one in used)
 
 

@@ -84,7 +84,7 @@ def _with_frames(found: Predictor, setup: Setup) -> Predictor:
     if found.form not in ("array", "arrays", "values"):
         return found
     loaded = (vars(module).get("__file__") for module in list(sys.modules.values()) if type(module) is ModuleType)
-    files = {setup.entry, *(Path(file) for file in loaded if file and file.startswith(f"{setup.folder}/"))}
+    files = {setup.entry, *(Path(str(file)) for file in loaded if str(file).startswith(f"{setup.folder}/"))}
     nodes = (
         node
         for file in files
