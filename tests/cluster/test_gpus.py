@@ -54,7 +54,7 @@ def test_an_onnx_model_answers_as_on_the_cpu_and_shows_its_device(cluster, tmp_p
 
     rows[0, 0, 0, 0] = np.nan
     np.save(tmp_path / "rows.npy", rows)
-    cluster.look("infer", "tiny", str(tmp_path / "rows.npy"), "-o", str(tmp_path / "out.jsonl"))
+    cluster.look("infer", "tiny", str(tmp_path / "rows.npy"), "--max-errors", "1", "-o", str(tmp_path / "out.jsonl"))
     missing, *others = map(json.loads, (tmp_path / "out.jsonl").read_text().splitlines())
     assert "missing or infinite" in missing["error"]
     np.testing.assert_allclose([row["output"] for row in others], expected[1:], atol=1e-5)

@@ -270,5 +270,5 @@ def test_paths_of_media_are_read_only_within_locations(cluster, tmp_path):
     (tmp_path / "size.py").write_text("def predict(batch: list[bytes]):\n    return list(map(len, batch))\n")
     with cluster.connect() as client:
         client.deploy("size", tmp_path / "size.py")
-        lake.run(client, "size", column="x")
+        lake.run(client, "size", column="x", max_errors=len(bad))
     assert lake.table()["output"].fillna(-1).tolist() == [3, 4, 4, 4] + [-1] * len(bad)
