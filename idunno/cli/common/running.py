@@ -79,6 +79,7 @@ async def _work[T](body: Callable[[Cluster], Awaitable[T]], where: str | None, o
         # SIGTERM ends like Ctrl-C, so that temporary files go away.
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
     async with await opener(where or chosen.cluster, chosen.timeout_s) as cluster:
+        cluster._confirm = confirm
         try:
             return await body(cluster)
         except IdunnoError as error:
@@ -237,6 +238,23 @@ def can_ask() -> bool:
     return not settings().json and sys.stdin.isatty() and sys.stderr.isatty()
 
 
+def usage(text: str) -> click.UsageError:
+    """Wrong usage that click itself cannot see."""
+    return click.UsageError(text, click.get_current_context())
+
+
+def confirm(action: str, *, yes: bool, refusal: Callable[[str], Exception] = usage) -> None:
+    """Return only if the user agrees to `action`, which follows "this would": by --yes, or on a
+    terminal. Raises Exit if the user declines, and `refusal` if nobody can be asked."""
+    if yes:
+        return
+    if not can_ask():
+        raise refusal(f"this would {action}: confirm it with --yes")
+    with interruptible():
+        if not click.confirm(render.printable(f"This would {action}. Continue?"), err=True):
+            decline()
+
+
 def agree(prompt: str) -> None:
     """Ask the user. Raises Exit if the user declines."""
     with interruptible():
@@ -309,8 +327,3 @@ def decline() -> NoReturn:
 def seconds_since(began: float) -> float:
     """The seconds since `began`, a time of `time.monotonic`, rounded as in results."""
     return round(time.monotonic() - began, 3)
-
-
-def usage(text: str) -> click.UsageError:
-    """Wrong usage that click itself cannot see."""
-    return click.UsageError(text, click.get_current_context())

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import msgspec
 
 from idunno.base.compat import is_quorum_lost
-from idunno.base.errors import DeadlineExceeded, IdunnoError, Incompatible, NoQuorum
+from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, Incompatible, NoQuorum
 from idunno.coordinator.api import STATUS, UPGRADE_CHECK, Status, Upgrade
 from idunno.scheduler.api.applications import HEAR_S, SPREAD_NEWS
 from idunno.wire.calls import Empty, Method
@@ -79,6 +79,12 @@ class Deadline:
         return max(0.001, round(left_s, 3))  # rounded, because users see it
 
 
+def refuse_unless(action: str, *, yes: bool, refusal: Callable[[str], Exception] = Conflict) -> None:
+    """Guard an effect that a call does not name. `action` follows "this would"."""
+    if not yes:
+        raise refusal(f"this would {action}: confirm it with yes=True in Python, or with --yes in a command")
+
+
 class LossPrompt(Protocol):
     """A command's prompt before an app's files are discarded."""
 
@@ -99,6 +105,7 @@ class Base:
         self.session = session
         self._file_client = files
         self._timeout_s = timeout_s
+        self._confirm = refuse_unless  # a command puts its `confirm` here, which can ask a terminal
         self._error_limits: dict[str, str] = {}  # of the latest jobs that it has submitted, oldest first
 
     @property
