@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+import msgspec
+
 from idunno.base.errors import Incompatible, InvalidArgument, ModelFailed
 from idunno.base.ids import check_label
 from idunno.base.text import some_of
@@ -13,12 +15,14 @@ from idunno.client.deploy.hint import Hint
 from idunno.client.deploy.request import DeployRequest
 from idunno.client.fetching.planning import Earlier, check_can_fetch, earlier_files, export_at
 from idunno.client.serving.signatures import check_reference
+from idunno.client.serving.stored import serving_version
 from idunno.client.sources.provenance import Resolved
 from idunno.features.accuracy.api import ACCURACY, GetAccuracy
 from idunno.features.canary.core import rules
 from idunno.features.config.client import config_for_deploy
 from idunno.features.machines import client as machines
 from idunno.features.network.api import CHECK_PORTS, CheckPorts, PortRefusals
+from idunno.features.replay.core import breaks_callers, in_words
 from idunno.features.secrets.client.deploying import Provisions, provisions_of
 from idunno.models.fetched.fitting import Misfit
 from idunno.models.findings import Gain, Refusal
@@ -28,6 +32,7 @@ from idunno.models.hosted.replication import check_may_sleep
 from idunno.models.hosted.volumes import check_one_process
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel, kind
+from idunno.scheduler.api.calls import GET_MODEL, GetModel
 from idunno.scheduler.api.canary import CanaryRule
 
 
@@ -106,6 +111,24 @@ async def check_ports(client: Base, request: DeployRequest, config: ModelConfig,
             f"{request.model} would get no network on {some_of(sorted(refusals.reasons))}. On {node}, {reason}: "
             f"{remedy(has_relay=refusals.has_relay, is_app=is_app)}"
         )
+
+
+async def confirm_promotion(client: Base, model: str, *, yes: bool) -> None:
+    """Before a version in a rollout may get more requests, since a shadow is not held back. Raises
+    Conflict."""
+    if yes or (serving := await serving_version(client, model)) is None or not serving.history.coming:
+        return
+    seen = msgspec.structs.replace(await client._call(GET_MODEL, GetModel(model)), version=serving.history.coming)
+    coming = await client._call(GET_MODEL, GetModel(model, seen=seen))
+    if coming.replay is not None and breaks_callers(coming.replay):
+        client._confirm(f"let version {coming.version} of {model} serve, which {in_words(coming.replay)}", yes=False)
+
+
+async def confirm_ending_app(client: Base, model: str, found: FoundModel, *, yes: bool) -> None:
+    """Raises Conflict if a model would replace a web app."""
+    serving = None if yes or found.runtime == WEB else await serving_version(client, model)
+    if serving is not None and serving.runtime == WEB and not serving.has_failed_to_start:
+        client._confirm(f"replace the web app {model} with a model, so that its pages stop answering", yes=False)
 
 
 def check_arguments(request: DeployRequest) -> None:

@@ -41,6 +41,12 @@ async def displaced_owner(client: Base, model: str) -> str:
     return stored.owner if stored.changes_owner else ""
 
 
+async def confirm_taking(client: Base, model: str, *, yes: bool) -> None:
+    """Before a version that would change the model's owner. Raises Conflict."""
+    if not yes and (owner := await displaced_owner(client, model)):
+        client._confirm(f"take {model} from {owner}, who keeps it with --keep-owner", yes=False)
+
+
 async def put_model(
     client: Base, model: str, request: str, found: FoundModel, deadline: Deadline, progress: Progress | None
 ) -> list[FileVersion]:

@@ -7,6 +7,7 @@ from __future__ import annotations
 import builtins
 from typing import Final
 
+from idunno.models import vectors
 from idunno.models.columns import listed
 from idunno.models.signature import Signature
 from idunno.scheduler.api.replay import Replay
@@ -25,6 +26,23 @@ ERRORS: Final = EXCEPTIONS | {UNREADABLE, PARAMETER, SANDBOX, CRASH, OTHER}
 
 def fails_all(replay: Replay) -> bool:
     return 0 < replay.rows == replay.failed
+
+
+def breaks_callers(replay: Replay) -> bool:
+    """Whether the version takes over only with consent. Every replayed row had been answered. A
+    record names its columns, so it hides what a new order does to values without names."""
+    return bool(replay.failed or replay.vectors or (replay.rows and replay.is_reordered))
+
+
+def is_reordered(old: Signature, new: Signature) -> bool:
+    before, after = _names(old), _names(new)
+    return before != after and sorted(before) == sorted(after)
+
+
+def vector_changes(old: Signature, new: Signature) -> str:
+    """Why an index of the old vectors is of no use with the new ones; "" if it is."""
+    fits, how = vectors.comparison(old.probes, new.probes) if old.probes else (True, "")
+    return "" if fits else how
 
 
 def input_changes(old: Signature, new: Signature) -> str:
@@ -80,4 +98,6 @@ def in_words(replay: Replay) -> str:
         parts.append(f"the other rows were not tried: {replay.incomplete}")
     if replay.inputs:
         parts.append(f"its inputs differ: {replay.inputs}")
+    if replay.vectors:
+        parts.append(f"its vectors do not match those of version {replay.against}: {replay.vectors}")
     return "; ".join(parts)

@@ -4,8 +4,8 @@
 #         next version, or by a node that has started.
 # Rule 2: the process that replays is not trusted. Of its responses only counts and known error
 #         types are kept, and of its errors nothing.
-# Rule 3: a strict deploy fails unless the replay has passed. Any other fails only if it answers no
-#         row, and either the sandbox is a cause, or the deployer wants to be asked.
+# Rule 3: a strict deploy fails unless the replay has passed. Any other fails if it would break
+#         callers without the deployer's consent, or if the sandbox lets it answer no row.
 from __future__ import annotations
 
 import asyncio
@@ -22,7 +22,8 @@ from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
 from idunno.base.text import one_line
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord, ports_of
-from idunno.features.replay.core import CRASH, ERRORS, OTHER, SANDBOX, fails_all, in_words, input_changes
+from idunno.features.replay import core
+from idunno.features.replay.core import CRASH, ERRORS, OTHER, SANDBOX, breaks_callers, fails_all, in_words
 from idunno.ipc.replay_page import RING_BYTES, Record
 from idunno.models.hosted.web import WEB
 from idunno.models.signature import Signature
@@ -268,15 +269,17 @@ class Replayer:
             self._result,
             failed=self._errors.total(),
             errors=[kind for kind, _ in (+self._errors).most_common(ERRORS_SHOWN)],
-            inputs=_shortened(input_changes(self._old, new)) if self._old and new else "",
         )
+        if (old := self._old) and new:
+            inputs, vectors = _shortened(core.input_changes(old, new)), core.vector_changes(old, new)
+            result = replace(result, inputs=inputs, is_reordered=core.is_reordered(old, new), vectors=vectors)
         if self._lacks_app_rows and (called := self._called_instead(new)):
             result = replace(result, incomplete="", uncalled="", called=_shortened(called))
         if self._errors[SANDBOX] and fails_all(result):
             raise VersionRefused(f"it {in_words(result)}: see `idunno docs sandbox`")
         if self._version.strict and not result.passed:
             raise VersionRefused(f"--{STRICT_REFUSAL}: it {in_words(result)}")
-        if self._version.must_answer and fails_all(result):
+        if self._version.must_answer and breaks_callers(result):
             raise VersionRefused(f"it {in_words(result)}{ANSWERS_NONE}")
         return api.encode(result)
 

@@ -26,6 +26,7 @@ class Train(msgspec.Struct, frozen=True):
     files: list[FileVersion]
     limit_s: float = 0.0  # 0: none
     keep_owner: bool = False  # as in DeployModel
+    yes: bool = False  # its version takes over even if it breaks callers
 
 
 class TrainingInfo(msgspec.Struct, AsDataclass, frozen=True):

@@ -20,11 +20,13 @@ class Replay(msgspec.Struct, AsDataclass, frozen=True):
     incomplete: str = ""  # why rows that exist, or may exist, were not replayed
     called: str = ""  # of a web app without rows: what it has passed instead, such as its health path
     uncalled: str = ""  # of a web app with requests, but nothing to call: what to do about it
+    is_reordered: bool = False  # it takes the same columns in another order
+    vectors: str = ""  # of an embedding model: why its vectors cannot be mixed with the earlier ones
 
     @property
     def passed(self) -> bool:
         """Whether a strict deploy accepts it."""
-        return not (self.failed or self.inputs or self.incomplete or self.uncalled)
+        return not (self.failed or self.inputs or self.incomplete or self.uncalled or self.vectors)
 
 
 def encode(replay: Replay) -> bytes:

@@ -98,6 +98,7 @@ class TrainingService:
             files=request.files,
             limit_s=request.limit_s,
             keep_owner=request.keep_owner,
+            yes=request.yes,
             http_key=actor.key,
             submitted_ms=self._node.now_ms(),
         )

@@ -39,6 +39,7 @@ class Training(Versioned, frozen=True, kw_only=True):
     limit_s: float
     submitted_ms: int
     keep_owner: bool = False
+    yes: bool = False
     http_key: str = ""  # with which it was submitted, for the audit log
     state: str = "waiting"
     node: NodeId | None = None

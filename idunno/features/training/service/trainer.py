@@ -17,6 +17,7 @@ from typing import Final
 import msgspec
 
 from idunno.base import tasks
+from idunno.base.compat import unanswered_replay_in
 from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, ModelFailed, NotFound, PermissionDenied
 from idunno.base.ids import NodeId
 from idunno.base.text import one_line
@@ -25,6 +26,7 @@ from idunno.features.training.service import turns
 from idunno.features.training.service.attempt import Attempts
 from idunno.features.training.service.output import OutputBuffer
 from idunno.features.training.service.records import Records, Training
+from idunno.models.hosted.web import WEB
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.calls import DEPLOY, GET_MODEL, DeployModel, GetModel, ModelInfo
 from idunno.wire.calls import Actor
@@ -192,10 +194,13 @@ class Trainer:
             training.made,
             request=training.training,
             keep_owner=training.keep_owner,
+            must_answer=not training.yes,
             needs=settings.needs,
             knows_fetched=True,
         )
         if (old := machine.registry.find(training.model)) is not None:
+            if old.runtime == WEB:
+                raise ModelFailed(f"{training.model} is a web app, which a training never replaces: use another name")
             request = msgspec.structs.replace(
                 request,
                 workers=old.workers_wanted,
@@ -214,5 +219,6 @@ class Trainer:
         while info.version == version and info.state not in ("deployed", "failed") and not info.stopped:
             info = await self._here.call(GET_MODEL, GetModel(training.model, POLL_S, info), timeout_s=CALL_S)
         if info.version == version and info.state == "failed":
-            raise ModelFailed(f"its model is stored as version {version}, which failed: {info.reason}")
+            error = ModelFailed(f"its model is stored as version {version}, which failed: {info.reason}")
+            raise ModelFailed(f"{error}; with --yes it does") if unanswered_replay_in(error) else error
         return version
