@@ -279,14 +279,14 @@ class LossPrompt:
     that would undo a new path of the volume must not offer that."""
 
     def __init__(self, cluster: Cluster, *, yes: bool, offers_volume: bool = True) -> None:
-        self._cluster, self._may_ask, self._offers_volume = cluster, can_ask() and not yes, offers_volume
+        self._cluster, self.may_offer, self._offers_volume = cluster, can_ask() and not yes, offers_volume
         self.asked: set[str] = set()
 
     def ask(self, model: str, paths: Sequence[str]) -> bool:
         """Raises Exit if the user declines."""
         self.asked.add(model)
         prompt = f"Go on without these files of {model}?"
-        if not self._may_ask:
+        if not self.may_offer:
             return False
         if not (paths and self._offers_volume):
             agree(prompt)
@@ -302,7 +302,7 @@ class LossPrompt:
         return bool(answer == "v")
 
     def stop_asking(self) -> None:
-        self._may_ask = False
+        self.may_offer = False
 
     async def add_volume(self, model: str, paths: Sequence[str]) -> None:
         await self._cluster.set_config(model, volumes=paths, told=note)
