@@ -14,6 +14,8 @@ from idunno.models.kinds.upstream import Engine
 
 START_SINCE: Final = 9
 """The state machine version from which every worker obeys a Start."""
+DEFAULTS_SINCE: Final = 12
+"""The one from which every worker sets `Launch.defaults`."""
 GUNICORN: Final = "gunicorn"
 RUNSERVER: Final = "runserver"
 
@@ -41,6 +43,7 @@ class Launch(msgspec.Struct, frozen=True, omit_defaults=True):
     directory: str = ""  # the working directory, which is first on sys.path unless `path` has it
     path: tuple[str, ...] = ()  # more folders for sys.path, such as "src"
     env: dict[str, str] = {}  # environment variables; every user can read them
+    defaults: dict[str, str] = {}  # the variables of the project's Dockerfile or Compose file; all others win
     workers: int = 0  # the worker processes that the project's command asks for; 0: it does not say
     start: Start | None = None  # None: it is no web app, or release 0.5.0 has stored it
     container: Container | None = None  # None: it runs in the sandbox

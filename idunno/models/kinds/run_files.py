@@ -63,5 +63,6 @@ class RunFiles:
         return StoredRequirements(self._read(requirements.NAME) or b"")
 
     def variables(self, of_name: Mapping[str, str] | None = None) -> dict[str, str]:
-        """The deploy's flags override the variables of the name, which override model.toml."""
-        return {**self.toml.env, **(of_name or {}), **self.launch.env}
+        """The deploy's flags override the variables of the name, which override model.toml, and that
+        the project's own."""
+        return {**self.launch.defaults, **self.toml.env, **(of_name or {}), **self.launch.env}
