@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, Final, Unpack
 
 import click
 
-from idunno.base.compat import batch_rejection_in, unanswered_replay_in
-from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed, NotFound
+from idunno.base.compat import batch_rejection_in
+from idunno.base.errors import IdunnoError, InvalidArgument, NotFound
 from idunno.cli.common import owners, render
 from idunno.cli.common.command_offer import offering_command, run_for_deploy
 from idunno.cli.common.deployed import show_deployed
@@ -36,7 +36,7 @@ from idunno.cli.common.project_options import (
     project_options,
     repeat_in_suggestions,
 )
-from idunno.cli.common.running import LossPrompt, agree, can_ask, connect, note, result, usage, work
+from idunno.cli.common.running import LossPrompt, agree, connect, note, result, usage, work
 from idunno.cli.common.wait_reason import WaitReason
 from idunno.cli.common.web_urls import WebUrls, web_urls
 from idunno.features.canary.cli import NO_RULE, check_rule
@@ -235,8 +235,8 @@ def run_printed(words: list[str], typed: Mapping[str, Any]) -> None:
 @click.option(
     "--yes",
     is_flag=True,
-    help="Do not ask before taking over another user's model, dropping options of the serving version, discarding "
-    "files outside a volume, or serving a version that fails all recent rows.",
+    help="Confirm taking over another user's model, replacing a web app with a model, and serving a version that "
+    "fails recent rows or whose vectors do not match.",
 )
 @offering_command(run_printed)
 def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
@@ -270,7 +270,7 @@ def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
     settings of `idunno config`.
 
     Before a new version serves, it answers a sample of the serving version's recent rows. If it
-    fails them all, you are asked on a terminal. The rows of --expect are not stored: see
+    fails any, it takes over only with your consent. The rows of --expect are not stored: see
     `idunno docs new-versions`.
     """
     if options["rule"] == NO_RULE:
@@ -285,24 +285,9 @@ def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
         with surveying():
             _show_plan(_request(name, path, options))
         return
-    if not (options["yes"] or options["keep_owner"]):
-        owners.ask_before_taking(name)
 
-    may_ask = can_ask() and not options["yes"]
-    terminal = _Terminal(may_ask=may_ask)
-
-    def attempt(*, must_answer: bool) -> tuple[ModelInfo, WebUrls]:
-        request = _request(name, path, options, must_answer=must_answer)
-        return work(lambda cluster: _deploy(cluster, request, terminal))
-
-    try:
-        info, urls = attempt(must_answer=may_ask and not options["shadow"])
-    except ModelFailed as error:
-        if not (refusal := unanswered_replay_in(error)):
-            raise
-        note(refusal)
-        agree(f"Let it serve {name} anyway?")
-        info, urls = attempt(must_answer=False)
+    request, terminal = _request(name, path, options), _Terminal()
+    info, urls = work(lambda cluster: _deploy(cluster, request, terminal))
 
     for line in (*_worker_notes(info, options), *_version_notes(info, options, urls)):
         note(line)
@@ -329,7 +314,7 @@ def _requested_workers(options: DeployOptions) -> int:
     return max(options["workers"] or 0, options["workers_min"] or 0)
 
 
-def _request(name: str, path: str, options: DeployOptions, *, must_answer: bool = False) -> DeployRequest:
+def _request(name: str, path: str, options: DeployOptions) -> DeployRequest:
     from idunno.client.deploy.request import DeployRequest, Rollout
     from idunno.models.hosted.needs import StatedNeeds
     from idunno.models.hosted.replication import WorkerCounts
@@ -348,8 +333,9 @@ def _request(name: str, path: str, options: DeployOptions, *, must_answer: bool 
         counts=WorkerCounts(options["workers"] or 0, options["workers_min"] or 0, options["workers_max"] or 0),
         batch_size=options["batch_size"] or 0,
         weight=options["weight"],
-        rollout=Rollout(options["canary"] or 0, options["shadow"], options["rule"], options["strict"], must_answer),
+        rollout=Rollout(options["canary"] or 0, options["shadow"], options["rule"], options["strict"]),
         keep_owner=options["keep_owner"],
+        yes=options["yes"],
         expect=options["expect"][0] if options["expect"] else None,
         reference=options["reference"],
         reference_exclude=options["reference_exclude"],
@@ -366,8 +352,7 @@ def _labels(given: tuple[str, ...]) -> list[str] | None:
 class _Terminal:
     """Shows the notices of a deploy, and each worker's progress."""
 
-    def __init__(self, *, may_ask: bool) -> None:
-        self.may_ask = self._must_confirm = may_ask
+    def __init__(self) -> None:
         self.began = time.monotonic()
         self.was_refused_download = False
         self._wait_reason = WaitReason()
@@ -416,11 +401,11 @@ async def _deploy(cluster: Cluster, request: DeployRequest, terminal: _Terminal)
     from idunno.client.deploy.steps import run_deploy
 
     name = request.model
-    cluster._loss_prompt = prompt = LossPrompt(cluster, yes=not terminal.may_ask)
+    cluster._loss_prompt = prompt = LossPrompt(cluster, yes=request.yes)
     with suppress(NotFound):  # the model is new
         if dropped := _dropped_options(await cluster.model_settings(name), request):
             note(f"the serving version has {dropped}: a new one does not inherit these, so repeat them to keep them")
-        if terminal.may_ask and not request.rollout.is_trial:
+        if prompt.may_offer and not request.rollout.is_trial:
             from idunno.features.discarded.client.endings import before_ending
 
             await before_ending(cluster, name, note)

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
 
 async def steps_to(
-    cluster: Client, path: Path, *, prune: bool, keep_owner: bool, told: Callable[[str], None]
+    cluster: Client, path: Path, *, prune: bool, keep_owner: bool, told: Callable[[str], None], yes: bool = False
 ) -> list[Step]:
     """The steps that make the cluster match the file at `path`, in order."""
     try:
@@ -74,6 +74,7 @@ async def steps_to(
             has_failed=has_failed and not stays_stopped(entry, is_stopped),
             in_rollout=name in rollouts,
             keep_owner=keep_owner,
+            yes=yes,
             told=told,
         )
         deploys = any(change.is_deploy for change in changes)

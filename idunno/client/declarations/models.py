@@ -85,6 +85,7 @@ async def model_steps(
     has_failed: bool,
     in_rollout: bool,
     keep_owner: bool,
+    yes: bool,
     told: Callable[[str], None],
 ) -> list[Step]:
     """`stored`: None if the model is not deployed. `told` gets why a model is not deployed."""
@@ -95,7 +96,7 @@ async def model_steps(
         return _steps_without_path(cluster, name, entry, stored)
     if entry.canary or entry.strict:
         await cluster._check_upgraded(7, "a file with canary or strict")
-    request = with_locality(cluster, _request(name, entry, folder, keep_owner=keep_owner))
+    request = with_locality(cluster, _request(name, entry, folder, keep_owner=keep_owner, yes=yes))
     if request.project.fetches:  # before the first change
         await check_can_fetch(cluster, request.project, is_unattended=False)
     config = await config_of(cluster, name) if entry.config is None else entry.config  # as the deploy will find it
@@ -143,7 +144,7 @@ async def model_steps(
     return [Step(change, partial(run_deploy, cluster, request, listener), is_deploy=True)]
 
 
-def _request(name: str, entry: ModelEntry, folder: Path, *, keep_owner: bool) -> DeployRequest:
+def _request(name: str, entry: ModelEntry, folder: Path, *, keep_owner: bool, yes: bool) -> DeployRequest:
     choices = Choices.of(entry.task, entry.quantize, entry.options)
     if (source := source_of(entry.path)) is not None:
         choices = source.added_to(choices)
@@ -160,6 +161,8 @@ def _request(name: str, entry: ModelEntry, folder: Path, *, keep_owner: bool) ->
         batch_size=entry.batch_size,
         weight=round(entry.weight, 3),
         keep_owner=keep_owner,
+        may_take=True,  # `apply` has that confirmed before its first change
+        yes=yes,
         expect=folder / Path(entry.expect).expanduser() if entry.expect else None,
     )
 

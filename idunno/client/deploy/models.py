@@ -74,11 +74,12 @@ class Models(Base):
         canary: int = 0,
         shadow: bool = False,
         strict: bool = False,
-        must_answer: bool = False,
+        must_answer: bool = True,
         rule: CanaryRule | str | None = None,
         reference: Any = None,
         reference_exclude: Sequence[str] = (),
         keep_owner: bool = False,
+        yes: bool = False,
         require: Sequence[str] | None = None,
         device: str = "",
         gpus: int = 0,
@@ -191,12 +192,12 @@ class Models(Base):
         of `gpu_memory`, such as "8GB": see `idunno docs gpus`. Raises Conflict if none is free.
 
         A new version first answers recent rows of the serving one; `replay` of the response has the
-        result. With `strict`, it is refused if it fails any, if its inputs differ, or if the rows
-        cannot be tried. With `must_answer`, it is refused if it fails all of them; that needs state
-        machine version 8.
+        result. It is refused if it fails any, takes their columns in another order, or embeds texts
+        into vectors that do not match; `must_answer=False` lets it serve. With `strict`, it is also
+        refused if its inputs differ at all, or if the rows cannot be tried.
 
-        An admin who deploys a version of another user's model becomes its owner, unless
-        `keep_owner` is set.
+        Raises Conflict if a model would replace a web app, or if an admin would become the owner of
+        another user's model, which `keep_owner` avoids. `yes` confirms all of this, as `--yes` does.
 
         `downloaded(done, total)` and `sent(done, total)` are called with bytes, `progress` on every
         state change, and `told` with notices about the model, which are logged by default. Raises
@@ -247,6 +248,7 @@ class Models(Base):
             weight=weight,
             rollout=Rollout(canary=canary, shadow=shadow, rule=rule, strict=strict, must_answer=must_answer),
             keep_owner=keep_owner,
+            yes=yes,
             example=example,
             expect=expect,
             reference=reference,
@@ -348,21 +350,23 @@ class Models(Base):
             log.warning("%s", new_owner_in_words(model, owner, info.owner))
         return info
 
-    async def promote(self, model: str, percent: int = 100) -> ModelInfo:
+    async def promote(self, model: str, percent: int = 100, *, yes: bool = False) -> ModelInfo:
         """Promote a model's canary or shadow version, or give it `percent` of the requests.
 
         With 0 it becomes a shadow. `rollback` aborts the rollout. Raises NotFound (there is no
-        rollout), Conflict (the version has failed).
+        rollout), Conflict (the version has failed, or without `yes`, its replay has).
 
         >>> await cluster.deploy("digits", "digits.onnx", canary=10)
         >>> await cluster.promote("digits")
         """
+        from idunno.client.deploy.checking import confirm_promotion
         from idunno.client.deploy.waiting import until_deployed
         from idunno.features.discarded.client.endings import before_ending
         from idunno.features.stops.client import reporting_kills
 
         deadline = self._deadline(DEPLOY_S)
         owner = await owner_of(self, model)
+        await confirm_promotion(self, model, yes=yes or percent == 0)
         if percent == 100:
             await before_ending(self, model, log.warning)
         info = await self._call(PROMOTE, PromoteVersion(model, percent, new_request()), deadline)
@@ -372,18 +376,20 @@ class Models(Base):
             log.warning("%s", new_owner_in_words(model, owner, info.owner, is_later=percent < 100))
         return info
 
-    async def set_rule(self, model: str, rule: CanaryRule | str | None) -> None:
+    async def set_rule(self, model: str, rule: CanaryRule | str | None, *, yes: bool = False) -> None:
         """Let the cluster promote or roll back a model's canary or shadow; None removes the rule.
 
         A string such as "errors=1%,latency=50%,accuracy=2%,time=10m" says how much worse than the
         stable version it may be, and the least time before a promotion. Raises NotFound (there is
         no rollout), InvalidArgument (also for `accuracy` if the model keeps no predictions).
+        `yes` is as in `promote`.
 
         >>> await cluster.deploy("digits", "digits.onnx", canary=10)
         >>> await cluster.set_rule("digits", idunno.CanaryRule(errors=0.01, latency=0.5))
         """
-        from idunno.client.deploy.checking import checked_rule
+        from idunno.client.deploy.checking import checked_rule, confirm_promotion
 
+        await confirm_promotion(self, model, yes=yes or rule is None)
         request = SetCanaryRule(model, await checked_rule(self, model, rule), new_request())
         await self._change_routes(SET_RULE, request)
 

@@ -27,7 +27,7 @@ class Rollout:
     shadow: bool = False
     rule: CanaryRule | str | None = None
     strict: bool = False
-    must_answer: bool = False
+    must_answer: bool = True
 
     @property
     def is_trial(self) -> bool:
@@ -54,6 +54,8 @@ class DeployRequest:
     # How it begins to serve.
     rollout: Rollout = field(default_factory=Rollout)
     keep_owner: bool = False
+    may_take: bool = False  # its caller has had a change of the owner confirmed
+    yes: bool = False  # all that needs a confirmation has it
     # Tables, as files or in memory.
     example: object = None
     expect: object = None
@@ -61,6 +63,11 @@ class DeployRequest:
     reference_exclude: Sequence[str] = ()
 
     is_brief: bool = False  # its report sums up the differences, and a dry run is of the recommended plan
+
+    @property
+    def must_answer(self) -> bool:
+        """A shadow without a rule serves nobody until `promote`, which checks it."""
+        return self.rollout.must_answer and not (self.yes or (self.rollout.shadow and self.rollout.rule is None))
 
     def reported(self, found: FoundModel) -> FoundModel:
         """The version, with its findings as the user wants to read them."""

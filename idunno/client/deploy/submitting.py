@@ -115,7 +115,7 @@ def _message(plan: VersionPlan, upload: Upload) -> DeployModel:
         sealed_env=provisions.env_file.sealed,
         trial=request.rollout.canary if request.rollout.is_trial else None,
         strict=request.rollout.strict,
-        must_answer=request.rollout.must_answer,
+        must_answer=request.must_answer,
         rule=plan.checked.rule,
         has_example=bool(source.checks),
         keep_owner=request.keep_owner,
