@@ -475,11 +475,11 @@ class TokenRow(msgspec.Struct, AsDataclass, frozen=True):
     role: str
     expires: str  # "": it holds until it is revoked
     created_by: str
-    state: str  # valid | expired | revoked
+    state: str  # valid | used | expired | revoked
     user: str = ""  # for whom it acts, if it is a key for HTTP; `role` is this user's
     name: str = ""  # the only user name that may log in with it, if there is one
     allow: list[str] = []  # a key's actions; empty: it has all rights of its user
-    models: list[str] = []  # the names and patterns for which it has them
+    models: list[str] = []  # the names and patterns for which it has them, or of the private apps that it opens
     last_used: str = ""  # of a key, on any node; up to a minute early; "": no use is recorded
     ci: bool = False  # it is a login for CI, and `models` were shared when it was created
 
@@ -509,7 +509,7 @@ class ByUser(msgspec.Struct, frozen=True):
 
 
 class RevokeName(ById, frozen=True):
-    keep_name: bool = False  # as in the command; it is ignored below state machine version 7
+    keep_name: bool = False  # without it, a node before release 0.9.0 frees a revoked name
 
 
 class Owned(msgspec.Struct, AsDataclass, frozen=True):
@@ -526,22 +526,22 @@ class Revocation(msgspec.Struct, AsDataclass, frozen=True):
     """What `revoke_user` has done, or would do."""
 
     name: str
-    released: bool  # the next user to log in under the name gets all that it owns
-    changed: bool  # False: it was revoked already, and keeps its name
+    changed: bool  # False: it was revoked already
     owns: Owned | None  # None: the node is too old to tell
     keeps: list[str] = []  # the versions of others' models that serve on with this user's secrets
     ends: list[str] = []  # the versions that stop serving, each with the reason
 
 
 TOKEN_NEW: Final = Method("token.new", NewToken, NewTokenResponse, Role.ADMIN, known_by="request")
-HTTP_KEY_NEW: Final = Method("token.new-http", NewHttpKey, NewHttpKeyResponse, Role.ADMIN, known_by="request")
-LIMITED_KEY_NEW: Final = Method("token.new-limited", NewHttpKey, NewHttpKeyResponse, Role.ADMIN, known_by="request")
+HTTP_KEY_NEW: Final = Method("token.new-http", NewHttpKey, NewHttpKeyResponse, Role.USER, known_by="request")
+LIMITED_KEY_NEW: Final = Method("token.new-limited", NewHttpKey, NewHttpKeyResponse, Role.USER, known_by="request")
 """The same call. A node or leader that would ignore the limits does not know this name."""
 CI_LOGIN_NEW: Final = Method("token.new-ci", NewCiLogin, CiCertificate, Role.ADMIN, known_by="request")
 CI_SINCE: Final = 10
 """The state machine version that brought logins for CI."""
-TOKEN_LIST: Final = Method("token.ls", Empty, TokenRows, Role.ADMIN)
-TOKEN_REVOKE: Final = Method("token.revoke", ById, Empty, Role.ADMIN, known_by="request")
+TOKEN_LIST: Final = Method("token.ls", Empty, TokenRows, Role.USER)
+"""Users get only the keys in their own name."""
+TOKEN_REVOKE: Final = Method("token.revoke", ById, Empty, Role.USER, known_by="request")
 USERS: Final = Method("users.ls", Empty, UserRows, Role.ADMIN)
 USER_REVOKE: Final = Method("users.revoke", RevokeName, Empty, Role.ADMIN, known_by="request")
 OWNED: Final = Method("users.owned", ByUser, Owned, Role.ADMIN)

@@ -102,7 +102,9 @@ def left_out_access(machine: ClusterStateMachine) -> dict[str, list[Any]]:
     roster = machine.roster
     keys = [
         {"user": key.user, "role": user.role, "requests_per_s": key.requests_per_s}
-        | ({"allow": list(key.allow), "models": list(key.models)} if key.allow else {})
+        | ({"allow": list(key.allow)} if key.allow else {})
+        | ({"models": list(key.named)} if key.named else {})
+        | ({"by_user": True} if roster.is_bound_to_user(key) else {})
         | ({"expires": iso_time(key.expires_ms)} if key.expires_ms else {})
         for key in roster.tokens()
         if key.role == KEY_ROLE and not key.revoked and (user := roster.user(key.user)) is not None

@@ -23,6 +23,7 @@ from idunno.coordinator import messages as m
 from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.enrolment import Enrolment
 from idunno.coordinator.owners import owned_by
+from idunno.coordinator.state_machine.permissions import owns
 from idunno.coordinator.state_machine.schema.commands import (
     SINCE,
     AddKey,
@@ -32,10 +33,11 @@ from idunno.coordinator.state_machine.schema.commands import (
     decode_command,
 )
 from idunno.coordinator.state_machine.schema.records import KEY_ROLE, TokenRecord, UserRecord, why_taken
-from idunno.coordinator.state_machine.state.roster import TOKEN_ROLES
+from idunno.coordinator.state_machine.state.roster import OWN_KEYS_SINCE, TOKEN_ROLES
 from idunno.coordinator.views import token_row, user_row
+from idunno.models.hosted.web import WEB
 from idunno.wire import certificates
-from idunno.wire.calls import Call, Empty, Registrar, Role, left_s
+from idunno.wire.calls import Actor, Call, Empty, Registrar, Role, left_s
 from idunno.wire.http_keys import check_rights, make_key
 from idunno.wire.tokens import make_token
 
@@ -155,7 +157,7 @@ class CoordinatorService:
             raise InvalidArgument(f"a key may send 1 to {REQUESTS_PER_S_MAX} requests/s, or 0 for no limit")
         if not 0 <= request.ttl_ms <= KEY_TTL_MAX_MS:
             raise InvalidArgument("a key expires within 100 years: leave the expiry out for one that never does")
-        check_rights(request.allow, request.models)
+        check_rights(request.allow, request.models, names_apps=True)
         method = api.LIMITED_KEY_NEW if request.allow or request.ttl_ms else api.HTTP_KEY_NEW
 
         async def here(timeout_s: float) -> api.NewHttpKeyResponse:
@@ -163,6 +165,9 @@ class CoordinatorService:
             machine.roster.require_version(SINCE[AddKey], "a key")
             if method is api.LIMITED_KEY_NEW:  # an older node would give it all rights of its user
                 machine.roster.require_version(7, "a key with limits or an expiry")
+            if request.models and not request.allow:
+                machine.roster.require_version(OWN_KEYS_SINCE, "a key with models but without actions")
+            self._check_apps(request.models, actor)
             expires_ms = request.ttl_ms and self._now_ms() + request.ttl_ms
             existing = machine.roster.user(request.user)
             role = request.role or (existing.role if existing is not None else Role.USER.value)
@@ -176,6 +181,7 @@ class CoordinatorService:
                 requests_per_s=request.requests_per_s,
                 allow=request.allow,
                 models=request.models,
+                names_apps=machine.roster.machine_version >= OWN_KEYS_SINCE,
             )
             command = AddKey(record, UserRecord(request.user, role, secrets.token_bytes(32)))
             await self._coordinator.propose_here(command, actor=actor, request=request.request, timeout_s=timeout_s)
@@ -184,6 +190,16 @@ class CoordinatorService:
 
         return await self._coordinator.respond_at_leader(method, call, here)
 
+    def _check_apps(self, names: tuple[str, ...], actor: Actor) -> None:
+        """The gateway would refuse such a key at each request. Raises PermissionDenied."""
+        machine = self._coordinator.machine
+        for app in filter(None, map(machine.registry.find, names)):
+            if app.runtime == WEB and not machine.configs.of(app.model).public and not owns(machine, actor, app.model):
+                raise PermissionDenied(
+                    f"{app.model} is a private app of {app.owner}: ask {app.owner} for a key, or to run "
+                    f"`idunno owner share {app.model} --with {actor.name}`"
+                )
+
     async def _ci_login_new(self, call: Call[api.NewCiLogin]) -> api.CiCertificate:
         here = partial(self.enrolment.certify_ci, call.request, call.actor)
         return await self._coordinator.respond_at_leader(api.CI_LOGIN_NEW, call, here)
@@ -191,7 +207,8 @@ class CoordinatorService:
     async def _token_list(self, call: Call[Empty]) -> api.TokenRows:
         machine = await self._coordinator.read(left_s(call))
         roster, now_ms = machine.roster, self._now_ms()
-        return api.TokenRows([token_row(token, now_ms, roster.user(token.user)) for token in roster.tokens()])
+        shown = (one for one in roster.tokens() if call.actor.may(Role.ADMIN) or one.is_key_of(call.actor.name))
+        return api.TokenRows([token_row(token, now_ms, roster.user(token.user)) for token in shown])
 
     async def _token_revoke(self, call: Call[api.ById]) -> Empty:
         return await self._revoke(RevokeToken(call.request.id), call)
@@ -201,8 +218,10 @@ class CoordinatorService:
         return api.UserRows([user_row(user) for user in machine.roster.users()])
 
     async def _user_revoke(self, call: Call[api.RevokeName]) -> Empty:
-        keep_name = call.request.keep_name and self._coordinator.machine.roster.machine_version >= 7
-        return await self._revoke(RevokeUser(call.request.id, keep_name), call)
+        roster = (await self._coordinator.read(left_s(call))).roster
+        if (user := roster.user(call.request.id)) is not None and not user.fingerprint:
+            return Empty()  # below state machine version 7, the command would free the name
+        return await self._revoke(RevokeUser(call.request.id, keep_name=roster.machine_version >= 7), call)
 
     async def _owned(self, call: Call[api.ByUser]) -> api.Owned:
         return await owned_by(await self._coordinator.read(left_s(call)), call.request.name)

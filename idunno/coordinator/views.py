@@ -24,11 +24,12 @@ def token_row(token: TokenRecord, now_ms: int, user: UserRecord | None = None) -
             "revoked" if token.revoked else "expired" if token.has_ended(now_ms) else "valid",
             token.user,
             allow=list(token.allow),
-            models=list(token.models),
+            models=list(token.named),
             last_used=iso_time(token.used_ms) if token.used_ms else "",
             ci=token.role == CI_ROLE,
         )
-    state = "revoked" if token.revoked else "expired" if token.expires_ms <= now_ms else "valid"
+    ended = "revoked" if token.revoked else "used" if token.used_ms else ""
+    state = ended or ("expired" if token.expires_ms <= now_ms else "valid")
     return TokenRow(token.token, token.role, iso_time(token.expires_ms), token.created_by, state, name=token.name)
 
 

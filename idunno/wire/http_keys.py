@@ -87,14 +87,14 @@ class Rights:
 
     def refusal(self) -> PermissionDenied:
         """The same for every cause, so that it tells nothing about other models."""
-        return PermissionDenied(f"this key allows only {self}: for anything else, ask an admin for another key")
+        return PermissionDenied(f"this key allows only {self}: for anything else, create another key")
 
 
 UNLIMITED: Final = Rights()
 
 
-def check_rights(allow: Sequence[str], models: Sequence[str]) -> None:
-    """Raises InvalidArgument."""
+def check_rights(allow: Sequence[str], models: Sequence[str], *, names_apps: bool) -> None:
+    """`names_apps`: as in TokenRecord. Raises InvalidArgument."""
     for action in allow:
         if action not in ACTIONS or allow.count(action) > 1:
             raise InvalidArgument(f"a key cannot allow {action[:40]!r}: choose from {', '.join(ACTIONS)}, each once")
@@ -102,7 +102,7 @@ def check_rights(allow: Sequence[str], models: Sequence[str]) -> None:
         raise InvalidArgument(
             f"a key with actions needs models: name them, or give '{ALL_MODELS}' for all, as in `--model churn`"
         )
-    if models and not allow:
+    if models and not allow and not names_apps:
         raise InvalidArgument(
             f"a key with models needs actions: allow one of {', '.join(ACTIONS)}, as in `--allow predict`"
         )

@@ -82,9 +82,7 @@ def logout(address: str) -> None:
 
     def show() -> None:
         click.echo(f"logged out of {about.address}")
-        note(
-            f"the name {about.name} stays in use there; an admin can free it: `idunno users revoke {about.name}`, twice"
-        )
+        note(f"the name {about.name} stays in use there, so a later login needs a new token and another name")
 
     result(document, show)
 

@@ -1,6 +1,7 @@
 # The commands about who may join the cluster and log in to it.
 from __future__ import annotations
 
+import fnmatch
 import shlex
 import sys
 from datetime import datetime
@@ -11,7 +12,7 @@ import click
 
 from idunno.cli.common import render
 from idunno.cli.common.options import TEXT, Age, Duration, Section, group, repeated
-from idunno.cli.common.running import agree, can_ask, note, result, work
+from idunno.cli.common.running import note, result, work
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -29,7 +30,7 @@ def token() -> None:
 @click.option(
     "--role",
     type=click.Choice(["node", "admin", "user", "reader"]),
-    help="The role that it grants: node to join, any other to log in.",
+    help="The role that it grants: node to join, any other to log in once.",
 )
 @click.option("--ttl", type=Duration(), metavar="TIME", help="How long a token is valid. [default: 1d]")
 @click.option("--http", "user", type=TEXT, metavar="NAME", help="Create an HTTP API key that acts as the user NAME.")
@@ -53,8 +54,8 @@ def token() -> None:
     "--model",
     "models",
     metavar="NAME",
-    help="With --ci: a deployment to co-own. With --allow: a model, an application, or a pattern such as 'shop-*'. "
-    "Repeat it for several.",
+    help="A name, or a pattern such as 'shop-*': what --allow applies to, and the private apps of other users that "
+    "the key opens. With --ci: a deployment to co-own. Repeat it for several.",
 )
 @click.option("--expires", type=Age(), metavar="TIME", help="A key's lifetime, such as 90d. [default: until revoked]")
 def token_new(
@@ -69,7 +70,8 @@ def token_new(
     expires: float | None,
 ) -> None:
     """Create a token, an HTTP API key, or a login for CI. A key has all rights of its user, unless
-    --allow and --model limit it. The secret is shown only once: the cluster keeps only its hash."""
+    --allow limits it. Users can create keys in their own name; the rest needs an admin. The secret
+    is shown only once: the cluster keeps only its hash."""
     if ci is not None:
         if role not in (None, "user") or any((ttl, user, name, rate, allow, expires)):
             raise click.UsageError(
@@ -93,7 +95,8 @@ def token_new(
     def show() -> None:
         click.echo(response.token)
         whom = f" and the user {name}" if name else ""
-        note(f"token {response.id} for role {response.role}{whom}, valid until {response.expires}")
+        once = "" if role == "node" else ", for one login"
+        note(f"token {response.id} for role {response.role}{whom}, valid until {response.expires}{once}")
 
     result(response, show)
 
@@ -142,10 +145,12 @@ def _new_key(
         what = f"acts as {response.user} ({response.role})"
         if allow:
             what = f"of {response.user} allows only {Rights(response.allow, response.models)},"
+        elif models:
+            what += f" with all rights, and names the apps {', '.join(models)},"
         note(f"key {response.id} {what} until {response.expires or f'`idunno token revoke {response.id}`'}")
         if {"feedback", "metrics"} <= set(allow):
             note("whoever sends labels and also reads the accuracy can work out predictions: consider separate holders")
-        if unmatched := [model for model in response.models if not Rights(allow, [model]).visible(names)]:
+        if unmatched := [model for model in models if not fnmatch.filter(names, model)]:
             note(f"no model or application matches {', '.join(unmatched)} yet")
         if url:
             note(
@@ -168,12 +173,13 @@ def key_command(key: dict[str, Any], now_s: float) -> str:
         if (left_s := int(datetime.fromisoformat(key["expires"]).timestamp() - now_s)) <= 0:
             return ""
         words += ["--expires", f"{left_s // 3600}h" if left_s >= 86_400 else f"{left_s}s"]
-    return shlex.join(words)
+    return shlex.join(words) + (f"  # as {key['user']}" if key.get("by_user") else "")
 
 
 @token.command("ls", example="idunno token ls")
 def token_ls() -> None:
-    """List the tokens and keys, with the rights, expiry and last use of each key."""
+    """List the tokens and keys, with the rights, expiry and last use of each key. Users see the
+    keys in their own name."""
     rows = work(lambda cluster: cluster.tokens())
     result(rows, lambda: _show_tokens(rows))
 
@@ -184,6 +190,8 @@ def _show_tokens(rows: list[TokenRow]) -> None:
     def cell(row: TokenRow, column: str) -> str:
         if column == "rights" and row.ci:
             return "login for CI"
+        if column == "rights" and row.models and not row.allow:
+            return f"all, and the apps {', '.join(row.models)}"
         if column == "rights":
             return str(Rights(row.allow, row.models)) if row.user else ""
         text: str = getattr(row, column)
@@ -201,7 +209,8 @@ def _show_tokens(rows: list[TokenRow]) -> None:
 @click.argument("token_id", type=TEXT, metavar="ID")
 def token_revoke(token_id: str) -> None:
     """Revoke the token, key or CI login ID; a unique prefix is enough. Nodes and users that have
-    already used a token keep their access."""
+    already used a token keep their access. With a CI login, the keys that its user has created
+    end too."""
     whole = work(lambda cluster: cluster.revoke_token(token_id))
     result({"id": whole}, f"token {whole} revoked")
 
@@ -224,46 +233,19 @@ def users(ctx: click.Context) -> None:
 
 @users.command("revoke", example="idunno users revoke alice")
 @click.argument("name", type=TEXT)
-@click.option("--keep-name", is_flag=True, help="Never release the name, so that the command is safe to repeat.")
-@click.option("--yes", is_flag=True, help="Do not ask before stopping a model, or releasing the name.")
-def users_revoke(name: str, keep_name: bool, yes: bool) -> None:
-    """Revoke the logins and HTTP keys of the user NAME. The name stays taken, and keeps what
-    it owns.
-
-    A second time, this releases the name: the next user to log in under it owns all that.
-    """
+@click.option("--yes", is_flag=True, help="Do not ask before stopping a model.")
+def users_revoke(name: str, yes: bool) -> None:
+    """Revoke the logins and HTTP keys of the user NAME. The name is never used again, and keeps
+    what it owns until `idunno owner transfer`."""
     from idunno.client.admin.operations import owned_in_words
 
-    is_repeatable = keep_name
-    if can_ask() and not yes:
-        planned = work(lambda cluster: cluster.revoke_user(name, keep_name=keep_name, dry_run=True))
-        keep_name = not planned.released
-        if planned.released:
-            note(f"{name} is revoked already, and owns {owned_in_words(planned.owns)}")
-            agree("Release the name, and give all that to whoever logs in under it next?")
-        elif planned.ends:
-            note("\n".join(f"this would stop {text}" for text in planned.ends))
-            note(f"to hand over what {name} owns, first run `idunno owner transfer --all-of {name} --to USER`")
-            agree(f"Revoke {name} now?")
-    done = work(lambda cluster: cluster.revoke_user(name, keep_name=keep_name))
-    what = "released" if done.released else "revoked" if done.changed else "is revoked already"
-    result(done, f"{name} {what}")
+    done = work(lambda cluster: cluster.revoke_user(name, yes=yes))
+    result(done, f"{name} {'revoked' if done.changed else 'is revoked already'}")
     if done.keeps:
         note(f"these serve on, with secrets that {name} may know: {', '.join(done.keeps)}")
-    if not done.released:
-        note(f"the name stays taken, and owns {owned_in_words(done.owns)}")
+    note(f"the name stays taken, and owns {owned_in_words(done.owns)}")
     if done.owns and (done.owns.models or done.owns.applications or done.owns.schedules or done.owns.files):
         note(f"`idunno owner transfer --all-of {name} --to USER` hands that over")
-    if not done.released and not is_repeatable:
-        note(
-            f"revoking {name} a second time frees the name, and whoever logs in under it next owns all that; "
-            "in a script, add --keep-name to prevent that"
-        )
-    tokens = work(lambda cluster: cluster.tokens())
-    if hold := [row.id for row in tokens if row.state == "valid" and row.role != "node" and not row.user]:
-        under = "this or another name" if done.released else "another name"
-        note(f"anybody who still has a valid token can log in again, under {under}; these are valid: {', '.join(hold)}")
-        note("`idunno token revoke ID` revokes one")
 
 
 COMMANDS = [token, users]

@@ -130,8 +130,9 @@ class Operations(Base):
     async def new_token(self, role: str, *, ttl_s: int = 86_400, name: str = "") -> NewTokenResponse:
         """Create a token: for role "node" to join, for "admin", "user" and "reader" to log in.
 
-        It is valid for `ttl_s` seconds. With `name`, only that user can log in with it, also if a
-        restore has reserved the name. The secret is returned only once. Raises InvalidArgument.
+        It is valid for `ttl_s` seconds, for any number of nodes or for one login. With `name`, only
+        that user can log in with it, also if a restore has reserved the name. The secret is
+        returned only once. Raises InvalidArgument.
 
         >>> (await cluster.new_token("user", ttl_s=3_600)).token
         """
@@ -153,17 +154,19 @@ class Operations(Base):
     ) -> NewHttpKeyResponse:
         """Create an HTTP API key for `user` (see `idunno docs access`).
 
-        If the user does not exist, it is created with `role` (default: "user"). The key has all
-        rights of that user, or only the actions in `allow` (predict, jobs, feedback, metrics) for
-        the names and patterns in `models`. `expires` is its lifetime, as "90d" or in seconds.
-        `requests_per_s` is its rate limit on each node; 0 means no limit. The secret is returned
-        only once. Raises InvalidArgument, Conflict, Incompatible.
+        Users create keys in their own name. An admin may name anyone, and a new name becomes a user
+        with `role` (default: "user"). The key has all rights of that user, or only the actions in
+        `allow` (predict, jobs, feedback, metrics) for the names and patterns in `models`. It opens
+        another user's private app only if an admin has named that in `models`. `expires` is its
+        lifetime, as "90d" or in seconds. `requests_per_s` is its rate limit on each node; 0 means
+        no limit. The secret is returned only once. Raises InvalidArgument, PermissionDenied,
+        Conflict, Incompatible.
 
         >>> (await cluster.new_http_key("web-shop")).token
         >>> await cluster.new_http_key("shop", allow="predict", models="churn", expires="90d")
         """
         actions, names = (tuple(dict.fromkeys([x] if isinstance(x, str) else x or ())) for x in (allow, models))
-        if not (actions or names) and (allow is not None or models is not None):
+        if (allow is not None and not actions) or (models is not None and not names):
             raise InvalidArgument(
                 "`allow` or `models` is empty: fill both, or leave both out for a key with all rights"
             )
@@ -196,7 +199,7 @@ class Operations(Base):
         return NewCiLoginResponse(signed.id, login.text(), user, addresses, signed.notes)
 
     async def tokens(self) -> list[TokenRow]:
-        """List the tokens and API keys, without their secrets.
+        """List the tokens and API keys, without their secrets. Users see the keys in their name.
 
         >>> await cluster.tokens()
         """
@@ -205,8 +208,9 @@ class Operations(Base):
     async def revoke_token(self, token_id: str) -> str:
         """Revoke a token, API key or login for CI, and return its full id.
 
-        Nodes and users that have already used a token keep their access. A prefix of the id is
-        enough. Raises NotFound, or InvalidArgument if the prefix is ambiguous.
+        Nodes and users that have already used a token keep their access. With a login for CI, the
+        keys that its user has created end too. A prefix of the id is enough. Raises NotFound,
+        PermissionDenied, or InvalidArgument if the prefix is ambiguous.
 
         >>> await cluster.revoke_token("5f3a9c")
         """
@@ -223,15 +227,14 @@ class Operations(Base):
         """
         return (await self._call(USERS, Empty())).users
 
-    async def revoke_user(self, name: str, *, keep_name: bool = False, dry_run: bool = False) -> Revocation:
+    async def revoke_user(self, name: str, *, yes: bool = False, dry_run: bool = False) -> Revocation:
         """Revoke a user's certificate and HTTP keys, and close the user's connections.
 
-        The name keeps what it owns. A second call releases the name, so that the next user to log
-        in under it owns all that. With `keep_name` it never does, and is safe to repeat. With
-        `dry_run`, nothing changes. The response lists the versions that stop, and those that keep
-        the user's secrets. Raises NotFound.
+        The name is never used again, and keeps what it owns until `transfer`. If a version would
+        stop, this needs `yes`. With `dry_run`, nothing changes. The response lists the versions
+        that stop, and those that keep the user's secrets. Raises NotFound, Conflict.
 
-        >>> (await cluster.revoke_user("alice", keep_name=True)).owns
+        >>> (await cluster.revoke_user("alice")).owns
         """
         state = next((row.state for row in await self.users() if row.name == name), None)
         if state is None:
@@ -240,12 +243,13 @@ class Operations(Base):
         schedules = (await compat.schedules(self)).schedules
         if owns is not None:
             owns = msgspec.structs.replace(owns, schedules=[info.name for info in schedules if info.owner == name])
-        released = state == "revoked" and not keep_name
         versions = await compat.departure(self, name)
-        done = Revocation(name, released, released or state != "revoked", owns, versions.keeps, versions.ends)
+        done = Revocation(name, state != "revoked", owns, versions.keeps, versions.ends)
         if done.changed and not dry_run:
-            # Somebody else may revoke the user meanwhile, which must not turn this into a release.
-            await self._change_routes(USER_REVOKE, RevokeName(name, new_request(), keep_name=not released))
+            if done.ends:
+                first = f"to avoid that, first run `idunno owner transfer --all-of {name} --to USER`"
+                self._confirm(f"stop {'; '.join(done.ends)} ({first})", yes=yes)
+            await self._change_routes(USER_REVOKE, RevokeName(name, new_request(), keep_name=True))
             for text in done.ends:
                 log.warning("this stops %s", text)
             if stopped := [info.name for info in schedules if info.runs_as == name]:
@@ -254,8 +258,6 @@ class Operations(Base):
                     name,
                     some_of(stopped),
                 )
-            if released:
-                log.warning("whoever logs in as %s next owns %s", name, owned_in_words(owns))
         return done
 
     async def leave(self, node: str) -> GoneNode:

@@ -405,7 +405,8 @@ class Dispatcher:
             raise NotFound(f"version {version} of model {model} does not serve: version {route.version} does")
         for one in (route, target) if route.is_unloaded else (target,):
             if one.state == "failed" or one.is_unloaded or one.fits_nowhere:  # else it is being placed or loaded
-                raise NotReady(f"model {model} is {one.shown_state}: {one.reason}; see `idunno models`")
+                why = (request.can_read_logs and one.private_reason) or one.reason
+                raise NotReady(f"model {model} is {one.shown_state}: {why}; see `idunno models`")
         return pool or self._pool((model, target.version))
 
     def _pool(self, key: tuple[str, int]) -> ReplicaPool:

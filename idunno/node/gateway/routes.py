@@ -25,6 +25,7 @@ from idunno.gateway.inference.core.request import ModelRoute
 from idunno.ipc.patience import STRETCH_MAX
 from idunno.models.hosted.links import reached_from
 from idunno.models.hosted.stopping import WORK_S, stop_timeout_s
+from idunno.models.hosted.web import WEB
 from idunno.models.results import column_labels
 from idunno.models.signature import Signature, rules_of, with_timeouts
 from idunno.models.timeouts import LOAD_S, TimeoutSettings
@@ -43,6 +44,8 @@ log = logging.getLogger("idunno.gateway")
 READ_S: Final = 2.0
 """Requests that need a signature wait this long."""
 READ_AGAIN_S: Final = 10.0
+SEE_WHY: Final = "it could not be loaded, and its owners and admins can see why"
+"""In place of a load error, which may quote the model's code and variables."""
 READS_MAX: Final = 4
 """The limit on concurrent reads. A node that starts may have hundreds to read."""
 
@@ -122,13 +125,15 @@ class GatewayRoutes:
         return [caller for caller, targets in self._targets.items() if model in targets]
 
     def following_roster(self) -> list[str]:
-        """The models whose routes depend on what the present nodes have, or predate an upgrade."""
+        """The models whose routes depend on the users or on what the present nodes have, or predate
+        an upgrade."""
         is_typed = has_typed_stages(self._machine)
         return [
             model
             for model, versions in self._versions.items()
             if any(version.record.needs or version.is_typed != is_typed for version in versions.values())
             or any(version.record.configured.has_volume for version in versions.values())
+            or any(version.record.runtime == WEB or version.record.failures for version in versions.values())
         ]
 
     async def stop(self) -> None:
@@ -148,11 +153,15 @@ class GatewayRoutes:
         links = config.links if record.needs.container else {}
         if signature is not None:
             signature = with_timeouts(signature, TimeoutSettings.of(config, has_cards=bool(record.needs.gpus)))
+        is_private = bool(record.failures) and not no_fit and self._machine.roster.has_non_admins()
         return ModelRoute(
             model=record.model,
             version=record.version,
             state="undeployed" if no_fit else record.state,
-            reason=no_fit or reason_of(record),
+            reason=SEE_WHY if is_private else no_fit or reason_of(record),
+            private_reason=reason_of(record) if is_private else "",
+            owners=(record.owner, *self._machine.shares.co_owners(MODEL, record.model, record.owner)),
+            is_public=config.public,
             fits_nowhere=bool(no_fit),
             loading=is_loading(record),
             is_unloaded=bool(record.unloaded_by),

@@ -9,7 +9,7 @@ from contextlib import ExitStack
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
-from idunno.base.errors import InvalidArgument
+from idunno.base.errors import InvalidArgument, LoadFailed
 from idunno.base.ids import NodeId
 from idunno.base.installing.python import extra_command
 from idunno.base.os_errors import reason
@@ -38,6 +38,7 @@ from idunno.node.gateway.probes import why_silent
 from idunno.node.gateway.readiness import readiness_of
 from idunno.node.gateway.relay import Relay
 from idunno.node.gateway.route_updates import RouteUpdates
+from idunno.node.gateway.routes import SEE_WHY
 from idunno.node.gateway.sockets import addresses, is_open, listen, loopback_warnings
 from idunno.node.gateway.supervisor import GatewaySupervisor
 from idunno.node.gateway.user_calls import UserCalls
@@ -92,8 +93,18 @@ class Serving:
         self.domain = DomainListeners(node, config, self.gateway, ring, self._certify)
         self.shares_port = platform.passes_sockets and not config.gateway_port
         self.invitations = GatewayInvitations(node, self.gateway, shares_port=self.shares_port)
-        self._relay = Relay(node, self.gateway, wake=agent.wake)
-        self._wakes = Wakes(node, self.gateway, agent.wake)
+
+        async def wake(model: str, version: int, timeout_s: float) -> None:
+            """Its error goes to all who wait for the model."""
+            try:
+                await agent.wake(model, version, timeout_s)
+            except LoadFailed as error:
+                if node.machine.roster.has_non_admins():
+                    raise LoadFailed(SEE_WHY) from error
+                raise
+
+        self._relay = Relay(node, self.gateway, wake=wake)
+        self._wakes = Wakes(node, self.gateway, wake)
         self.gateway.on_wake = self._wakes.submit
         RpcPredictions(node, self.gateway, self.gateway.rpcs)
         self.take_pairs = AllStats(node, self.gateway.rpcs).take_pairs

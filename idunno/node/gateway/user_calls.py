@@ -49,7 +49,8 @@ class UserCalls:
             user = roster.user(token.user) if token.role == KEY_ROLE and not token.revoked else None
             if user is not None and user.fingerprint:
                 left_s = (token.expires_ms - now_ms) / 1000 if token.expires_ms else math.inf
-                limits = token.requests_per_s, token.allow, token.models, left_s
+                apps = () if roster.is_bound_to_user(token) else token.named
+                limits = token.requests_per_s, token.allow, token.models, left_s, apps
                 keys.append(Key(token.token, token.secret_hash, user.name, user.role, *limits))
         return ValidKeys(keys)
 
@@ -96,13 +97,15 @@ class UserCalls:
             self._key(who.key)
             check_call(self._cluster.machine, rights, who.grant, method, request)
 
+        if who.grant and self._cluster.machine.roster.is_bound_to_user(key):  # only an admin can grant more
+            return Peer(Actor(user.name, user.role, who.key), gate=gate)
         return Peer(Actor(actor_name(user.name, who.key), Role.ADMIN if who.grant else Role.USER, who.key), gate=gate)
 
     def _key(self, key: str) -> TokenRecord:
         """Raises Unauthenticated."""
         token = self._cluster.machine.roster.token(key)
         if token is None or token.has_ended(self._now_ms()):
-            raise Unauthenticated(f"key {key} has expired or was revoked: ask an admin for another one")
+            raise Unauthenticated(f"key {key} has expired or was revoked: create another one")
         return token
 
     def _now_ms(self) -> int:

@@ -19,6 +19,7 @@ from idunno.jobs.datasets.notes import Note
 from idunno.jobs.datasets.spec import Receipt as Receipt
 from idunno.jobs.pipeline import Pipeline
 from idunno.models.hosted.access import NO_ACCESS, Access
+from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.needs import ANY_NODE, Needs, Resources
 from idunno.models.hosted.replication import WorkerCounts, is_one_process
 
@@ -134,8 +135,8 @@ def why_taken(user: UserRecord, *, has_named_token: bool = False) -> str:
     name = user.name
     if not user.fingerprint:
         return (
-            f"{name} was revoked, and what {name} stored is still there under that name; log in under another "
-            f"one, or let an admin free it, with all it holds: `idunno users revoke {name}` a second time"
+            f"{name} was revoked, and the name is never used again: choose another one. An admin can hand over "
+            f"what {name} owns: `idunno owner transfer --all-of {name} --to USER`"
         )
     if user.is_ci:
         return f"{name} is a user for CI, and needs no login: set IDUNNO_LOGIN to the output of `idunno token new --ci {name}`"
@@ -147,8 +148,7 @@ def why_taken(user: UserRecord, *, has_named_token: bool = False) -> str:
     other = "ask an admin for a token for another name" if has_named_token else f"log in with `--name {name[:61]}-2`"
     return (
         f"the name {name} is in use, with the role {user.role}, and a login is for one machine. For CI, set IDUNNO_LOGIN "
-        f"to the output of an admin's `idunno token new --ci {name[:54]}-pipeline --model NAME`. Otherwise {other}, "
-        f"or let an admin free the name: `idunno users revoke {name}`"
+        f"to the output of an admin's `idunno token new --ci {name[:54]}-pipeline --model NAME`. Otherwise {other}"
     )
 
 
@@ -168,7 +168,16 @@ class TokenRecord(Record, frozen=True):
     # These three, and a key's expiry, are written from state machine version 7 on.
     allow: tuple[str, ...] = ()  # wire/http_keys.py; empty: the key has all rights of its user
     models: tuple[str, ...] = ()
-    used_ms: int = 0  # when the key was last used; 0: never
+    used_ms: int = 0  # when the key was last used, or a user has logged in with the token; 0: never
+    names_apps: bool = False  # of others' private apps it opens only `models`; from state machine version 12 on
+
+    @property
+    def named(self) -> tuple[str, ...]:
+        """The names and patterns of a key. An older one without limits has all."""
+        return self.models if self.models or self.names_apps or self.role != KEY_ROLE else ("*",)
+
+    def is_key_of(self, user: str) -> bool:
+        return self.role == KEY_ROLE and self.user == user
 
     def has_ended(self, now_ms: int) -> bool:
         """Whether this key is revoked or has expired."""
@@ -320,6 +329,11 @@ class ModelRecord(Record, frozen=True):
     custody: str = ""  # KEPT or MOVED: it has copies of its secrets, and its ports need its owner's grant
     is_indirect: bool = False  # it was deployed in a way that gets no secrets or ports
     by_admin: bool = False  # it has an image, which an admin has deployed directly
+    # These are written from state machine version 12 on.
+    # What its deploy sets, which the name gets when this version takes over. Until then only this
+    # version has it. None: its files and `access` have all that it was deployed with.
+    settings: ModelConfig | None = None
+    ceded: tuple[str, ...] = ()  # the variables in its files that the name's settings have replaced
 
 
 def ports_of(record: ModelRecord) -> tuple[int, ...]:

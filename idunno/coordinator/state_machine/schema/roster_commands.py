@@ -71,10 +71,10 @@ class AddUser(Record, frozen=True, tag="add-user"):
 
 
 class RevokeUser(Record, frozen=True, tag="revoke-user"):
-    """Revoke the user, or release the name if it is revoked already."""
+    """Revoke the user. Without `keep_name`, as in old logs, a second one releases the name."""
 
     name: str
-    keep_name: bool = False  # never release it; only from state machine version 7 on
+    keep_name: bool = False  # only from state machine version 7 on
 
 
 class GrantPorts(Record, frozen=True, tag="grant-ports"):

@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound, Unauthenticated
+from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound, PermissionDenied, Unauthenticated
 from idunno.base.ids import NodeId, check_label, printable
 from idunno.coordinator.state_machine.schema.commands import Genesis, PauseNode, UpdateNode
 from idunno.coordinator.state_machine.schema.names import check_request
@@ -42,6 +42,11 @@ from idunno.wire.http_keys import GRANTS, check_rights
 NODES_MAX: Final = 10_000
 USERS_MAX: Final = 10_000
 TOKENS_MAX: Final = 1_000
+OWN_KEYS_MAX: Final = 50
+"""The keys that one user may create and not revoke, so that no user takes the room of all."""
+OWN_KEYS_SINCE: Final = 12
+"""The state machine version from which users create keys, keys name apps, and a token admits one
+user."""
 SLOTS_MAX: Final = 1_024
 TOKEN_KEPT_MS: Final = 30 * 24 * 3600 * 1000
 """How long an expired token is still listed, so that its owner sees why it does not work any
@@ -158,6 +163,15 @@ class Roster:
 
     def users(self) -> list[UserRecord]:
         return list(self._users.values())
+
+    def has_non_admins(self) -> bool:
+        """Whether there is or was anyone from whom something is private."""
+        return any(user.role != Role.ADMIN.value for user in self._users.values())
+
+    def is_bound_to_user(self, key: TokenRecord) -> bool:
+        """Whether no admin has granted the key's rights, so that it has at most its user's."""
+        user = self._users.get(key.user)
+        return key.created_by == key.user and user is not None and user.role != Role.ADMIN.value
 
     def token(self, token: str) -> TokenRecord | None:
         return self._tokens.get(token)
@@ -357,6 +371,8 @@ class Roster:
         self._check_new_user(user)
         new = msgspec.structs.replace(user, since_ms=now_ms, ports=old.ports if old and old.role == user.role else ())
         self._store_user(new)
+        if self.machine_version >= OWN_KEYS_SINCE:
+            self.note_use(token, max(1, now_ms))
         return UserAdded(new)
 
     def _check_new_user(self, user: UserRecord) -> None:
@@ -367,14 +383,11 @@ class Roster:
                 f"the certificate of {user.name} is in use by {self._by_fingerprint[user.fingerprint].actor.name}"
             )
         if user.name not in self._users and len(self._users) >= USERS_MAX:
-            raise Exhausted(
-                f"the cluster has {USERS_MAX} users, which is the limit; `idunno users revoke NAME` frees one"
-            )
+            raise Exhausted(f"the cluster has {USERS_MAX} users, which is the limit")
 
     def revoke_user(self, name: str, now_ms: int, *, keep_name: bool = False) -> Done:
-        """End the user's certificate. The name and all that it owns stay taken until it is revoked
-        a second time, without `keep_name`. Otherwise a user could log in under the free name and
-        get the old user's files."""
+        """End the user's certificate. The name and all that it owns stay taken, or another user
+        could log in under it and get that. Only old logs free it, without `keep_name`."""
         user = self._users.get(name)
         if user is None:
             raise NotFound(f"there is no user {name[:80]}; see `idunno users`")
@@ -422,6 +435,26 @@ class Roster:
             check_label("user", token.name)
         return self._add_token(token, by, before_ms)
 
+    def check_key_maker(self, key: TokenRecord, actor: Actor) -> None:
+        """Users create keys for HTTP in their own name. Raises PermissionDenied, Exhausted."""
+        if actor.may(Role.ADMIN):
+            return
+        self._check_own_key(key, actor, f"create your own with `idunno token new --http {actor.name}`")
+        own = (one for one in self._tokens.values() if one.created_by == actor.name and one.token != key.token)
+        if sum(not one.revoked for one in own) >= OWN_KEYS_MAX:
+            raise Exhausted(f"you have {OWN_KEYS_MAX} keys, which is the limit: `idunno token revoke ID` makes room")
+
+    def check_revoker(self, token: str, actor: Actor) -> None:
+        """Raises PermissionDenied."""
+        if not actor.may(Role.ADMIN):
+            self._check_own_key(self._tokens.get(token), actor, "`idunno token ls` lists yours")
+
+    def _check_own_key(self, key: TokenRecord | None, actor: Actor, instead: str) -> None:
+        if self.machine_version < OWN_KEYS_SINCE:
+            raise PermissionDenied("only admins manage keys until one of them has run `idunno upgrade`: ask one")
+        if key is None or not key.is_key_of(actor.name) or actor.key:  # a key must not get a successor
+            raise PermissionDenied(f"users manage only the HTTP keys in their own name: {instead}, or ask an admin")
+
     def add_key(self, key: TokenRecord, user: UserRecord, by: str, now_ms: int, before_ms: int) -> Done:
         """Add a key for HTTP or CI. It acts as `user`. If the name is free, that user is added,
         with a fingerprint that no certificate has, so that nobody else can take the name."""
@@ -437,14 +470,11 @@ class Roster:
             raise InvalidArgument("a key for HTTP names its user, and has no negative rate")
         if (key.expires_ms or key.allow) and self.machine_version < 7:
             raise InvalidArgument("a key with limits or an expiry needs state machine version 7: run `idunno upgrade`")
-        check_rights(key.allow, () if user.is_ci else key.models)
+        check_rights(key.allow, () if user.is_ci else key.models, names_apps=key.names_apps)
         if user.role == Role.READER.value and not GRANTS.issuperset(key.allow):
             raise InvalidArgument(f"{user.name} is a reader, and so may not predict or run jobs: name another user")
         if existing is not None and not existing.fingerprint:
-            raise Conflict(
-                f"{user.name} was revoked, and what {user.name} stored is still there under that name; name another "
-                f"user, or free this one, with all it holds: `idunno users revoke {user.name}` a second time"
-            )
+            raise Conflict(why_taken(existing))
         if existing is not None and user.is_ci and not existing.is_ci:
             raise Conflict(f"{user.name} is not a user for CI: choose a new name, such as {user.name[:54]}-pipeline")
         is_new = existing is None or (
@@ -497,6 +527,9 @@ class Roster:
         if old.revoked:
             return Done(changed=False)
         self._store_token(msgspec.structs.replace(old, revoked=True, expires_ms=now_ms if old.user else old.expires_ms))
+        if old.role == CI_ROLE:  # whoever had this login may have made them
+            for key in [one for one in self._tokens.values() if one.user == old.user and self.is_bound_to_user(one)]:
+                self.revoke_token(key.token, now_ms)
         return Done()
 
     def note_use(self, key: str, used_ms: int) -> None:
@@ -544,6 +577,10 @@ class Roster:
         if record.expires_ms <= now_ms:
             raise Unauthenticated(
                 f"token {record.token} has expired; ask an admin for `idunno token new --role {record.role}`"
+            )
+        if record.used_ms and not record.user:
+            raise Unauthenticated(
+                f"token {record.token} was used already; ask an admin for `idunno token new --role {record.role}`"
             )
         if record.role != role:
             raise Unauthenticated(

@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import Exhausted
-from idunno.wire.http_keys import PREFIX, REQUESTS_PER_S, Rights, hash_key
+from idunno.wire.http_keys import ALL_MODELS, PREDICT, PREFIX, REQUESTS_PER_S, Rights, hash_key
 from idunno.wire.tokens import PREFIX as TOKEN_PREFIX
 
 RESET_S: Final = 60.0
@@ -40,6 +40,8 @@ class Key(msgspec.Struct, frozen=True, gc=False):
     models: tuple[str, ...] = ()
     left_s: float = math.inf
     """Until it expires. A duration, since this machine's clock may differ from cluster time."""
+    apps: tuple[str, ...] = (ALL_MODELS,)
+    """The names and patterns of other users' private apps that it opens."""
 
 
 class KeyState:
@@ -56,8 +58,13 @@ class KeyState:
         """They never change. Compiling those of all keys at once would stall requests."""
         return Rights(self.key.allow, self.key.models)
 
+    @cached_property
+    def apps(self) -> Rights:
+        return Rights((PREDICT,), self.key.apps)
+
     def update(self, key: Key, now: float) -> None:
         self.key, self.expires = key, now + key.left_s
+        vars(self).pop("apps", None)  # they change with its user's role
         self.has_own_rate = key.requests_per_s not in (0, REQUESTS_PER_S)  # it holds on loopback too
 
     def take(self, now: float) -> bool:

@@ -23,6 +23,7 @@ from idunno.models.signature import Signature
 from idunno.models.timeouts import LOAD_S, TIMEOUT_MAX_S
 
 if TYPE_CHECKING:
+    from idunno.gateway.access.core.keys import KeyState
     from idunno.ipc.tunnels import Tunnels
 
 ROWS_MAX: Final = 4_096
@@ -273,7 +274,9 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
     state: str
     """undeployed | deployed | failed"""
     reason: str = ""
-    """Why it does not serve."""
+    """Why it does not serve, for any caller."""
+    private_reason: str = ""
+    """The same for its owners and admins, if they may know more."""
     loading: bool = False
     """Workers are loading it; `state` is "undeployed" until they finish."""
     is_unloaded: bool = False
@@ -299,6 +302,10 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
     """A rule judges the rollout."""
     owner: str = ""
     owner_is_admin: bool = False
+    owners: tuple[str, ...] = ()
+    """Its owner and co-owners."""
+    is_public: bool = False
+    """By its settings."""
     public_owners: tuple[str, ...] = ()
     """The users whose `public=USER` addresses serve it. The last one owns it."""
     is_tracked: bool = False
@@ -324,6 +331,15 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
         if version in (0, self.version):
             return self
         return next((other for other in self.others if other.version == version), None)
+
+    def is_owned_by(self, user: str, role: str) -> bool:
+        return user in self.owners or role == "admin"
+
+    def reason_for(self, state: KeyState | None) -> str:
+        """Why it does not serve, as far as the holder of this key may know."""
+        if state is not None and not state.key.allow and self.is_owned_by(state.key.user, state.key.role):
+            return self.private_reason or self.reason
+        return self.reason
 
     @property
     def shown_state(self) -> str:

@@ -68,7 +68,7 @@ class NativeRoutes:
 
     def list(self, request: Request) -> None:
         routes = self._service.backend.routes
-        request.respond_json([_summary(routes[name]) for name in request.rights.visible(routes)])
+        request.respond_json([_summary(routes[name], request) for name in request.rights.visible(routes)])
 
     def model(self, request: Request, model: str) -> None:
         if (plan := self._service.applications.plans.get(model)) is not None:
@@ -95,7 +95,7 @@ class NativeRoutes:
                 "task": signature.task,
                 "endpoints": [f"/v1/{endpoint}" for endpoint in signature.endpoints],
             }
-        return request.respond_json(_summary(route) | details)
+        return request.respond_json(_summary(route, request) | details)
 
     def predict(self, request: Request, model: str) -> None:
         body, headers = request.body, request.headers
@@ -209,13 +209,13 @@ class _Events(_Values):
         self.request.end_stream()
 
 
-def _summary(route: ModelRoute) -> dict[str, Any]:
+def _summary(route: ModelRoute, request: Request) -> dict[str, Any]:
     return {
         "model": route.model,
         "version": route.version,
         "state": route.state,
         "loading": route.loading,
-        "reason": route.reason,
+        "reason": route.reason_for(request.key),
     }
 
 

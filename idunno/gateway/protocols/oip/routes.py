@@ -186,7 +186,7 @@ class OipRoutes:
 
     def listing(self, request: Request, only_ready: bool) -> list[dict[str, str]]:
         routes = map(self._service.route, request.rights.visible(self._service.backend.routes))
-        return [_index_entry(route) for route in routes if route.state == "deployed" or not only_ready]
+        return [_index_entry(route, request) for route in routes if route.state == "deployed" or not only_ready]
 
 
 class _IndexRequest(msgspec.Struct):
@@ -304,6 +304,6 @@ def _parse_size(header: bytes) -> int:
     return int(header)
 
 
-def _index_entry(route: ModelRoute) -> dict[str, str]:
+def _index_entry(route: ModelRoute, request: Request) -> dict[str, str]:
     state = "READY" if route.state == "deployed" else "UNAVAILABLE"
-    return {"name": route.model, "version": str(route.version), "state": state, "reason": route.reason}
+    return {"name": route.model, "version": str(route.version), "state": state, "reason": route.reason_for(request.key)}

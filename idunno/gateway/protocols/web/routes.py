@@ -131,6 +131,7 @@ class WebRouter:
             return wait_for_signature(request, partial(self._serve, model=model, head=head))
         if route.signature is not None and route.signature.kind != WEB:
             raise NotFound(f"{model} is not a web app: post rows to /models/{model} at idunno's own address")
+        _check_opens(route, request.key)
         if head.request.tunnel:
             return self._serve_tunnel(request, endpoint, head)
         if request.upload is not None:
@@ -157,6 +158,17 @@ class WebRouter:
             raise Unauthenticated(f"key {key.key.id} has expired or was revoked: {KEY_HINT}")
         if self._needs_key and key.key.role == Role.READER.value and not key.rights.is_limited:
             raise PermissionDenied(f"this needs the role user, but {key.key.user} has become a reader")
+        if (route := self._service.backend.routes.get(model)) is not None:
+            _check_opens(route, key)
+
+
+def _check_opens(route: ModelRoute, key: KeyState | None) -> None:
+    """Raises PermissionDenied if it is another user's private app, which the key does not name."""
+    if key is not None and not (route.is_public or key.key.user in route.owners or key.apps.covers(route.model)):
+        raise PermissionDenied(
+            f"this key does not open {route.model}, a private app of another user: its owners or an admin can "
+            f"create one with `idunno token new --http USER --allow predict --model {route.model}`"
+        )
 
 
 def _check_container(route: ModelRoute, head: WebRequest, *, is_public: bool) -> None:
