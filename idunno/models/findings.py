@@ -35,6 +35,7 @@ class Kind(StrEnum):
     MODEL_STORE = "model store"  # the start fails without it
     OWN_SERVER = "own server"
     UNLISTED_IMPORTS = "unlisted imports"
+    UNSETTLED = "unsettled"  # only its owner can decide it, so a deploy is refused
     GUESS = "guess"  # from its source code
     # What a run has shown.
     CHANGED_FILES = "changed files"
@@ -158,6 +159,12 @@ class Refusal(InvalidArgument):
     @classmethod
     def offering(cls, text: str, offers: Iterable[Offer]) -> Refusal:
         return cls.of(Finding(Kind.OTHER, "", text, offers=tuple(offers)))
+
+
+def check_settled(findings: Iterable[Finding]) -> None:
+    """Raises Refusal if the version would run with other settings than its project means."""
+    if unsettled := [one for one in findings if one.kind == Kind.UNSETTLED]:
+        raise Refusal("\n".join(map(str, unsettled)), *unsettled)
 
 
 def with_findings(error: E, *findings: Finding) -> E:

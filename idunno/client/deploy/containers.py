@@ -26,6 +26,7 @@ from idunno.client.serving.image_files import known_layers
 from idunno.client.serving.stored import serving_version
 from idunno.client.sources.provenance import Resolved, fingerprint_of_files
 from idunno.features.machines import client as machines
+from idunno.models.findings import check_settled
 from idunno.models.hosted.access import Access
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.needs import StatedNeeds
@@ -89,6 +90,7 @@ async def find_container(
     """The version, whose image lasts as long as `copies`, its fingerprint, the omitted options
     that the listener has heard of, and its build."""
     plan = await in_thread(in_this_survey(container_plan), resolved.path, request, expected)
+    check_settled((await in_thread(container_version, plan, None)).findings)
     if plan.options.choices:
         await client._check_upgraded(ENGINES_SINCE, "a container with a task")
     if note := remembered_note(request):
@@ -144,7 +146,8 @@ async def _dropped_flags(client: Base, plan: ContainerPlan, request: DeployReque
 
 def version_fingerprint(plan: ContainerPlan, of_image: str) -> str:
     """It is known without a build. `of_image`: as in Container. Raises OSError."""
-    choices = of_image, plan.options.route, sorted(plan.options.env.items()), recorded_flags(plan)
+    defaults = container_version(plan, None).run_files.launch.defaults
+    choices = of_image, plan.options.route, sorted(plan.options.env.items()), recorded_flags(plan), *defaults.items()
     return fingerprint_of_files(FoundModel(WEB, [*plan.files, made_file(ENTRY, ascii(choices).encode())]))
 
 

@@ -27,6 +27,7 @@ from idunno.features.notebook.client.gate import Check
 from idunno.features.secrets.client.deploying import Provisions
 from idunno.models import objects
 from idunno.models.examples import example_or_path
+from idunno.models.findings import check_settled
 from idunno.models.kinds import FoundModel, upstream
 from idunno.models.kinds.files import made_file
 from idunno.models.requirements.python_choice import PythonChoice
@@ -103,6 +104,7 @@ async def find_source(
             found, resolved, replace(project, container=True), resolved.source, fingerprint, checks, dropped, build
         )
     found = await find_files(client, resolved, replace(request, project=project), listener, copies)
+    check_settled(found.findings)
     if expectation is not None:
         found = await asyncio.to_thread(expectation.table.withheld_from, found)
     origin, fingerprint = await sources.provenance(resolved, found, request.api, request.choices)

@@ -10,10 +10,18 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from idunno.base.errors import Cancelled, DeadlineExceeded, IdunnoError, InvalidArgument, ModelFailed, NotFound
+from idunno.base.errors import (
+    Cancelled,
+    Conflict,
+    DeadlineExceeded,
+    IdunnoError,
+    InvalidArgument,
+    ModelFailed,
+    NotFound,
+)
 from idunno.base.ids import begun_by, check_label
 from idunno.client.connection.base import TRANSFER_S, Base, new_request
-from idunno.client.serving.model_files import discard_model, displaced_owner, new_owner_in_words, put_model
+from idunno.client.serving.model_files import confirm_taking, discard_model, put_model
 from idunno.features.config.client import config_for_deploy
 from idunno.features.training.api import (
     CANCEL_TRAINING,
@@ -54,6 +62,7 @@ class Trainings(Base):
         data: str | os.PathLike[str] | Iterable[str | os.PathLike[str]] = (),
         time_limit_s: float = 0.0,
         keep_owner: bool = False,
+        yes: bool = False,
         wait: bool = True,
         sent: Callable[[int, int], None] | None = None,
         lines: Callable[[str], None] | None = None,
@@ -64,9 +73,8 @@ class Trainings(Base):
         must write a file or folder called `model`. `requirements` is the path of its
         requirements.txt, `python` is as in `deploy`, and `time_limit_s` stops it after that long
         (0: no limit). `sent(done, total)` is called with the bytes uploaded. With `wait`, this then
-        calls `follow_training` with `lines`. `keep_owner` is as in `deploy`. If `model` is a web
-        app, the trained model replaces it, and a warning names the way back. Raises
-        InvalidArgument, OSError.
+        calls `follow_training` with `lines`. `keep_owner` and `yes` are as in `deploy`. Raises
+        InvalidArgument, OSError, and Conflict, always if `model` is a web app.
 
         >>> await cluster.train("iris", "train.py", requirements="needs.txt", data="iris.csv")
         """
@@ -83,22 +91,17 @@ class Trainings(Base):
         if keep_owner:
             await self._check_upgraded(7, "keeping a model's owner")
         await config_for_deploy(self, model)  # a stopped name is refused before the upload
-        for text in await replaced_apps(self, model):
-            log.warning("warning: %s", text)
-        training, owner = PREFIX + new_request(), await displaced_owner(self, model)
+        await _check_no_app(self, model)
+        await confirm_taking(self, model, yes=yes or keep_owner)
+        training = PREFIX + new_request()
         files = await put_model(self, model, training, FoundModel("", given), deadline, sent)
         try:
             info = await self._call(
-                TRAIN, Train(training, model, given[0].name, files, time_limit_s, keep_owner), deadline
+                TRAIN, Train(training, model, given[0].name, files, time_limit_s, keep_owner, yes), deadline
             )
         except IdunnoError as error:
             await discard_model(self, files, error)
             raise
-        if owner and not keep_owner:
-            log.warning(
-                "%s; `idunno train --keep-owner` avoids that",
-                new_owner_in_words(model, owner, info.owner, is_later=True),
-            )
         return await self.follow_training(info.training, lines=lines) if wait else info
 
     async def follow_training(self, training: str, *, lines: Callable[[str], None] | None = None) -> TrainingInfo:
@@ -158,31 +161,16 @@ class Trainings(Base):
         return training if found is None else PREFIX + found
 
 
-async def replaced_apps(client: Base, model: str) -> list[str]:
-    """In words, each version of a web app that a training of this name would take away, and the way
-    back."""
-    # They would slow every command.
-    from idunno.client.serving.applications import list_applications
-    from idunno.client.serving.stored import serving_version
-    from idunno.scheduler.api.applications import STORED_MODEL, ByVersion, ListApplications
+async def _check_no_app(client: Base, model: str) -> None:
+    """Raises Conflict if the serving version, or one in a rollout, is a web app."""
+    from idunno.scheduler.api.applications import STORED_MODEL, ByVersion  # it would slow every command
 
-    serving, texts = await serving_version(client, model), list[str]()
-    if serving is None:
-        return texts
-    if serving.runtime == WEB and not serving.has_failed_to_start:
-        texts.append(
-            f"the trained model will replace the web app {model}, whose pages then stop answering; "
-            f"`idunno rollback {model} --to {serving.settings.version}` brings the app back"
-        )
-    rollouts = (one for one in await list_applications(client, ListApplications(name=model)) if one.trial)
-    for version in (variant.version for one in rollouts for variant in one.variants() if variant.version):
-        with suppress(NotFound):  # its rollout has just ended
-            if (await client._call(STORED_MODEL, ByVersion(model, version))).runtime == WEB:
-                texts.append(
-                    f"the trained model will end the rollout of version {version} of {model}, a web app, and delete "
-                    f"it; `idunno rollback` can bring that version back only if `idunno promote {model}` comes first"
-                )
-    return texts
+    with suppress(NotFound):  # the name is new, or its rollout has just ended
+        stored = await client._call(STORED_MODEL, ByVersion(model))
+        if stored.runtime != WEB and stored.history.coming:
+            stored = await client._call(STORED_MODEL, ByVersion(model, stored.history.coming))
+        if stored.runtime == WEB:
+            raise Conflict(f"{model} is a web app, and `train` deploys only a model: train under another name")
 
 
 def _with_python(files: list[ModelFile], script: Path, python: str) -> list[ModelFile]:

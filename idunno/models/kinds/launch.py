@@ -65,6 +65,8 @@ class GivenOptions(msgspec.Struct, frozen=True, omit_defaults=True):
     extras: tuple[str, ...] = ()
     relax: bool = False
     python: str = ""  # in the sandbox; a Container has its own flags
+    api: str = ""
+    image: str = ""  # as in `--option image=`
     has_foreign_code: bool = False  # as in ProjectOptions
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import cached_property
 from pathlib import Path
 
@@ -62,7 +62,8 @@ class RunFiles:
     def requirements(self) -> StoredRequirements:
         return StoredRequirements(self._read(requirements.NAME) or b"")
 
-    def variables(self, of_name: Mapping[str, str] | None = None) -> dict[str, str]:
+    def variables(self, of_name: Mapping[str, str] | None = None, ceded: Collection[str] = ()) -> dict[str, str]:
         """The deploy's flags override the variables of the name, which override model.toml, and that
-        the project's own."""
-        return {**self.launch.defaults, **self.toml.env, **(of_name or {}), **self.launch.env}
+        the project's own. `ceded`: the variables of the flags that no longer apply."""
+        own = {name: value for name, value in self.launch.env.items() if name not in ceded}
+        return {**self.launch.defaults, **self.toml.env, **(of_name or {}), **own}

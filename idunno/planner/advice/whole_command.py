@@ -23,7 +23,7 @@ from idunno.planner.advice.suggestions import plan_candidate, suggest
 from idunno.planner.builds.choosing import server_builds
 from idunno.planner.needs.services import HTTPS
 from idunno.planner.projects.services import folder_for
-from idunno.planner.runs.options import COUNT_FLAGS, OTHER_WORDS, ProjectOptions
+from idunno.planner.runs.options import OTHER_WORDS, ProjectOptions
 from idunno.planner.runs.supplied import unsupplied
 
 
@@ -158,8 +158,7 @@ def completed(attempt: Attempt) -> WholeCommand:
         options = _with_remedy(options, _without_fetch(finding.remedy) if is_on_gpu else finding.remedy)
     options = replace(options, env_file=options.env_file or _env_file(attempt))
     # A volume would hide the next version of a database that is only read.
-    if volumes := _new_volumes(options, [one.remedy for one in findings if one.kind != Kind.DATABASE]):
-        options = _without_counts(options)
+    volumes = _new_volumes(options, [one.remedy for one in findings if one.kind != Kind.DATABASE])
     stop_timeout_s = max((one.remedy.stop_timeout_s for one in findings), default=0)
     return WholeCommand(options, volumes, attempt, links=_new_links(options, findings), stop_timeout_s=stop_timeout_s)
 
@@ -201,12 +200,6 @@ def _new_volumes(options: ProjectOptions, remedies: Sequence[Remedy]) -> list[st
         if not is_within(path, [*options.config.volumes, *volumes]):
             volumes.append(path)
     return volumes
-
-
-def _without_counts(options: ProjectOptions) -> ProjectOptions:
-    """A volume allows only one process."""
-    numbers = {flag: value for flag, value in options.serving.numbers.items() if flag not in COUNT_FLAGS}
-    return replace(options, serving=replace(options.serving, numbers=numbers))
 
 
 def _new_links(options: ProjectOptions, findings: Sequence[Finding]) -> list[str]:

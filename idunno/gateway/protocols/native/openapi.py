@@ -232,7 +232,7 @@ def with_document(routes: Iterable[HttpRoute], service: InferenceService) -> lis
         usable = [route for route in found if not (rights.is_limited and route.allow.isdisjoint(rights.allow))]
         return request.respond_json(describe(usable, served, needs_key=bool(request.user)))
 
-    found = (*routes, HttpRoute("GET", "/openapi.json", serve, allow=FOR_CALLERS))
+    found = (*routes, HttpRoute("GET", "/openapi.json", serve, Role.READER, allow=FOR_CALLERS))
     return list(found)
 
 
