@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import IdunnoError
+from idunno.base.text import some_of
 from idunno.client.connection.base import Deadline, log
 from idunno.client.connection.locate import Place, locate
 from idunno.client.connection.session import Dial, Session
@@ -59,6 +60,7 @@ class Cluster(Client):
         prune: bool = False,
         dry_run: bool = False,
         keep_owner: bool = False,
+        yes: bool = False,
         agreed: Callable[[list[Change]], bool] | None = None,
         told: Callable[[str], None] | None = None,
     ) -> list[Change]:
@@ -67,18 +69,22 @@ class Cluster(Client):
         The file has models, applications, streams, locations and schedules. This is idempotent,
         and resumes nothing that is paused. `prune` also removes those of yours that the file does
         not name. Nothing changes with `dry_run`, or if `agreed(changes)` returns False.
-        `keep_owner` is as in `deploy`. `told` is called with why a model from MLflow, or with
-        `canary` or `strict`, is not deployed; by default that is logged. Raises InvalidArgument,
-        OSError, and what `deploy` and `set_application` raise.
+        `keep_owner` and `yes` are as in `deploy`. `told` is called with why a model from MLflow, or
+        with `canary` or `strict`, is not deployed; by default that is logged. Raises
+        InvalidArgument, OSError, and what `deploy` and `set_application` raise.
 
         >>> await cluster.export("cluster.toml")
         >>> await cluster.apply("cluster.toml", dry_run=True)
         """
         from idunno.client.declarations import applying
 
-        steps = await applying.steps_to(self, Path(path), prune=prune, keep_owner=keep_owner, told=told or log.warning)
+        steps = await applying.steps_to(
+            self, Path(path), prune=prune, keep_owner=keep_owner, told=told or log.warning, yes=yes
+        )
         changes = [step.change for step in steps]
         if (agreed is None or agreed(changes)) and not dry_run:
+            if taken := [f"{one.name} from {one.taken_from}" for one in changes if one.taken_from]:
+                self._confirm(f"take {some_of(taken)}, which --keep-owner avoids", yes=yes)
             for step in steps:
                 await step.do()
         return changes

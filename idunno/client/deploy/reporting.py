@@ -11,14 +11,14 @@ from idunno.base.text import some_of
 from idunno.client.connection.base import Base, Deadline
 from idunno.client.deploy.hint import IS_TRIAL
 from idunno.client.deploy.planning import VersionPlan
-from idunno.client.deploy.request import Listener, Rollout
+from idunno.client.deploy.request import Listener
 from idunno.client.serving.applications import applications_calling
 from idunno.client.serving.model_files import new_owner_in_words
 from idunno.client.serving.signatures import deploy_notices, stored_signature, vectors_notice
 from idunno.features.gpus.client import warn_of_unopened_gpus
 from idunno.features.machines import client as machines
 from idunno.features.refusals.client import refusals_of
-from idunno.features.replay.core import fails_all, in_words, needs_warning
+from idunno.features.replay.core import breaks_callers, in_words, needs_warning
 from idunno.models.findings import Finding, Gain
 from idunno.models.hosted.config import keeps_files
 from idunno.models.hosted.web import WEB
@@ -64,7 +64,7 @@ async def report_version(
         if old is not None and old.source == signature.source and (text := _leftover_notice(info, old, plan.spec)):
             listener.warn(text)
     if not plan.spec.config.volumes:  # a replay would write to them
-        _report_replay(info, before, rollout, listener)
+        _report_replay(info, before, plan.request.must_answer, listener)
     is_tried = plan.source.checks or IS_TRIAL.get()  # a trial sends its request next
     if not is_tried and (text := _untried_notice(info, signature, plan.spec)):
         listener.inform(_health_notice(info, plan.spec) or text)
@@ -84,7 +84,7 @@ def report_signature(plan: VersionPlan, signature: Signature, listener: Listener
             listener.found(Finding.outside_container(Gain.PYTHON, text))
 
 
-def _report_replay(info: ModelInfo, predecessor: int, rollout: Rollout, listener: Listener) -> None:
+def _report_replay(info: ModelInfo, predecessor: int, must_answer: bool, listener: Listener) -> None:
     if info.replay is None:
         if predecessor:
             listener.warn(f"version {info.version} was not tried on real rows: that begins with `idunno upgrade`")
@@ -94,10 +94,8 @@ def _report_replay(info: ModelInfo, predecessor: int, rollout: Rollout, listener
         return
     back = f"`idunno rollback {info.model}` goes back to version {info.replay.against}"
     listener.warn(f"warning: version {info.version} {in_words(info.replay)}; {back}")
-    if rollout.must_answer and fails_all(info.replay):
-        listener.warn(
-            "it was not held back, because that begins with `idunno upgrade`: until then, use a strict deploy"
-        )
+    if must_answer and breaks_callers(info.replay):
+        listener.warn("a worker of an earlier release has not held it back: upgrade, or use a strict deploy")
 
 
 async def _report_awaiting(client: Base, model: str, report: Callable[[str], None]) -> None:

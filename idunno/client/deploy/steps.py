@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from contextlib import AsyncExitStack
+from dataclasses import replace
 
+from idunno.base.compat import unanswered_replay_in
+from idunno.base.errors import ModelFailed
 from idunno.client.connection.base import DEPLOY_S, Base
 from idunno.client.deploy.announcing import Forewarning, announce_plan
-from idunno.client.deploy.checking import check_arguments, check_ports, check_request
+from idunno.client.deploy.checking import check_arguments, check_ports, check_request, confirm_ending_app
 from idunno.client.deploy.container_choice import with_device, with_serving_python
 from idunno.client.deploy.dropping import keep_options
 from idunno.client.deploy.fetched import add_fetched
@@ -17,6 +20,7 @@ from idunno.client.deploy.reporting import report_version
 from idunno.client.deploy.request import DeployRequest, Listener
 from idunno.client.deploy.submitting import attach_reference, submit_version, upload_files
 from idunno.client.deploy.waiting import await_version
+from idunno.client.serving.model_files import confirm_taking
 from idunno.features.secrets.client.deploying import with_secrets
 from idunno.models.timeouts import GPU_LOAD_S
 from idunno.planner.projects.survey import surveying
@@ -26,6 +30,18 @@ from idunno.scheduler.api.calls import ModelInfo
 async def run_deploy(client: Base, request: DeployRequest, listener: Listener) -> ModelInfo:
     """Deploy a version, and wait until it is ready. Raises as `Cluster.deploy` does."""
     check_arguments(request)
+    await confirm_taking(client, request.model, yes=request.yes or request.keep_owner or request.may_take)
+    try:
+        return await _attempt(client, request, listener)
+    except ModelFailed as error:
+        if not (request.must_answer and (why := unanswered_replay_in(error))):
+            raise
+    with listener.pausing():
+        client._confirm(f"break what works now ({why})", yes=False, refusal=ModelFailed)
+    return await _attempt(client, replace(request, yes=True), listener)
+
+
+async def _attempt(client: Base, request: DeployRequest, listener: Listener) -> ModelInfo:
     request = await with_serving_python(client, await with_device(client, with_locality(client, request)))
     with surveying():
         request, kept = await keep_options(client, request)
@@ -43,6 +59,8 @@ async def _steps(client: Base, request: DeployRequest, listener: Listener, hint:
     await forewarning.before_build()
     async with AsyncExitStack() as copies:  # downloads and saved objects, which the upload reads
         source = await find_source(client, request, checked.provisions, listener, copies)
+        with listener.pausing():
+            await confirm_ending_app(client, request.model, source.found, yes=request.yes)
         provisions = await with_secrets(client, request.model, checked.provisions, source.found.secrets)
         checked = checked._replace(provisions=provisions)
         await check_ports(client, request, checked.provisions.config, source.found, hint)

@@ -76,7 +76,7 @@ def _described(signature: Signature) -> str:
 
 def needs_warning(replay: Replay) -> bool:
     """An app with nothing to call needs none, although a strict deploy refuses it."""
-    return bool(replay.failed or replay.inputs or replay.incomplete)
+    return bool(replay.failed or replay.inputs or replay.incomplete or replay.vectors)
 
 
 def in_words(replay: Replay) -> str:
