@@ -87,9 +87,20 @@ class World:
         return world
 
     def apply(self, command: c.Command, actor: Actor = ALICE, request: str = "") -> Applied:
+        if isinstance(command, c.AddUser) and command.token in ("t-user", "t-admin"):
+            command = c.AddUser(command.user, self._unused(command.token))
         entry = c.Entry(c.FORMAT, self.now_ms, actor.name, actor.role.value, request, command, actor.key)
         self.log.append(c.encode_entry(entry))
         return self.machine.apply(Index(len(self.log)), self.log[-1])
+
+    def _unused(self, name: str) -> str:
+        """A token admits one user, so each further login with a standing one gets a copy."""
+        old = self.machine.roster.token(name)
+        if old is None or not old.used_ms or old.revoked:
+            return name
+        new = token(f"{name}-{len(self.log)}", old.role, old.expires_ms)
+        self.do(c.AddToken(new), ADMIN)
+        return new.token
 
     def do(self, command: c.Command, actor: Actor = ALICE, request: str = "") -> Any:
         """The command's result; what it was refused with is raised."""

@@ -14,9 +14,7 @@ def test_tokens_and_users(idunno: Terminal) -> None:
     assert idunno.ok("token", "revoke", "5f3a", "--json").json == {"id": "5f3a"}
     assert idunno.ok("users", "--json").json == [{"name": "alice", "role": "admin", "since": CREATED, "state": "valid"}]
     revoked = idunno.ok("users", "revoke", "alice", "--json")
-    assert (revoked.json["name"], revoked.json["released"]) == ("alice", False)
-    # Tokens are for as many logins as one likes: alice may still have hers.
-    assert "can log in again, under another name; these are valid: 5f3a\n" in revoked.err
+    assert (revoked.json["name"], revoked.json["changed"]) == ("alice", True)
     assert idunno("token", "new", "--role", "king").status == 2
 
 

@@ -123,7 +123,7 @@ def test_a_token_lets_in_whom_it_is_for_until_it_expires_or_is_revoked() -> None
     with pytest.raises(Unauthenticated, match="is for a user, not for a admin"):
         world.do(c.AddUser(user("eve", role="admin"), "t-user"), SYSTEM)
     world.do(c.AddUser(user("carol"), "t-user"), SYSTEM)
-    world.do(c.AddUser(user("dave", i=51), "t-user"), SYSTEM)  # a token works many times
+    world.do(c.AddUser(user("dave", i=51), "t-user"), SYSTEM)  # below version 12, a token works many times
     assert world.do(c.RevokeToken("t-user"), ADMIN).changed
     assert not world.do(c.RevokeToken("t-user"), ADMIN).changed
     with pytest.raises(Unauthenticated, match="was revoked"):
@@ -167,7 +167,7 @@ def test_users_come_and_go() -> None:
     peer = world.machine.roster.peer(bytes([50]) * 32)
     assert peer is not None
     assert (peer.actor, peer.node) == (Actor("carol", Role.USER), None)
-    with pytest.raises(Conflict, match="users revoke carol"):
+    with pytest.raises(Conflict, match="the name carol is in use"):
         world.do(c.AddUser(user("carol", i=51), "t-user"), SYSTEM)
     with pytest.raises(Conflict, match="is a node's id"):
         world.do(c.AddUser(user(N1, i=51), "t-user"), SYSTEM)
@@ -178,13 +178,13 @@ def test_users_come_and_go() -> None:
     assert world.machine.roster.peer(bytes([50]) * 32) is None
 
 
-def test_a_revoked_name_and_its_files_are_nobody_elses_until_it_is_freed() -> None:
+def test_a_revoked_name_is_nobody_elses_unless_an_old_log_frees_it() -> None:
     world = World.newest()
     world.do(c.AddUser(user("carol"), "t-user"), SYSTEM)
     world.do(c.RevokeUser("carol"), ADMIN, "r1")
     thief = msgspec.structs.replace(user("carol", i=51), key=b"t" * 32)
     for _ in range(2):
-        with pytest.raises(Conflict, match="a second time"):
+        with pytest.raises(Conflict, match="was revoked"):
             world.do(c.AddUser(thief, "t-user"), SYSTEM)
         world.machine = machine_from(snapshot_of(world.machine))
     assert [(u.name, u.fingerprint) for u in world.machine.roster.users() if u.name == "carol"] == [("carol", b"")]
@@ -193,6 +193,19 @@ def test_a_revoked_name_and_its_files_are_nobody_elses_until_it_is_freed() -> No
     with pytest.raises(NotFound):
         world.do(c.RevokeUser("carol"), ADMIN, "r3")
     assert world.do(c.AddUser(thief, "t-user"), SYSTEM).changed
+
+
+def test_a_token_admits_one_user_and_repeats_that_login_but_admits_many_nodes() -> None:
+    world = World.newest()
+    world.do(c.AddToken(token("once", "user")), ADMIN)
+    with pytest.raises(Conflict):  # a refused login does not use it up
+        world.do(c.AddUser(user(N1), "once"), SYSTEM)
+    world.do(c.AddUser(user("carol"), "once"), SYSTEM)
+    world.machine = machine_from(snapshot_of(world.machine))
+    assert not world.do(c.AddUser(user("carol"), "once"), SYSTEM).changed
+    with pytest.raises(Unauthenticated):
+        world.do(c.AddUser(user("dave", i=51), "once"), SYSTEM)
+    assert all(world.do(c.AddNode(node(number), "t-node"), SYSTEM).changed for number in (4, 5))
 
 
 def test_a_user_with_the_same_key_rises_by_a_token_for_more_and_never_falls() -> None:
