@@ -134,7 +134,7 @@ class Coordinator:
         if self.driver.leader != self.me:
             raise NotLeader(f"{self.me} is not the leader; the leader is {self.driver.leader or 'not known'}")
         check_lengths(command, request)
-        permissions.check_new_name(command, self.machine)
+        permissions.check_proposal(command, actor, self.machine)
         if isinstance(command, ADDS_CONTENT) and (why := self._space_problem()):
             raise Exhausted(why)
         if self.driver.short_of_space and isinstance(command, CREATES):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -78,6 +79,7 @@ from idunno.node.members.recovered_cluster import RecoveredCluster
 from idunno.node.members.self_fencing import SelfFencing
 from idunno.node.members.stalled_followers import StalledFollowers
 from idunno.node.platform import Platform
+from idunno.node.privacy.rules import guarded
 from idunno.node.services.address_check import AddressCheck
 from idunno.node.services.model_setups import ModelSetups
 from idunno.node.services.user_code import UserCode
@@ -149,7 +151,8 @@ class Parts:
         held, remembered = platform.secrets, platform.remembered
         self.machine = ClusterStateMachine()
         self.known = MemberDirectory(lambda: self.machine.roster, remembered, self.disk)
-        self.server = Server(self.known.identify, name=config.name)
+        stored = FileClient(lambda: self.local, offload=platform.offload, rng=rng)
+        self.server = Server(self.known.identify, name=config.name, guard=partial(guarded, self.machine, stored))
         self.local: Caller = LocalCaller(self.server, Peer(Actor(me, Role.NODE), node=me, local=True))
         self.peers = PeerPool(
             self.known.endpoint, lambda: platform.client_tls, me=me, local=self.local, slowdown=self.slowdown
@@ -264,7 +267,6 @@ class Parts:
             lambda: (self.driver.term, self.driver.commit),
             lambda: asyncio.get_running_loop().time(),
         )
-        stored = FileClient(lambda: self.local, offload=platform.offload, rng=rng)
         self.context = NodeContext(
             id=me,
             name=config.name,

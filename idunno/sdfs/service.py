@@ -33,9 +33,9 @@ from idunno.base.times import iso_time
 from idunno.coordinator.machine_snapshots import Fetch
 from idunno.coordinator.ports import Coordination
 from idunno.coordinator.state_machine import permissions
+from idunno.coordinator.state_machine.permissions.reading import may_read_block
 from idunno.coordinator.state_machine.schema.commands import AbortPut, BeginPut, CommitPut, DeleteFile, PutSmall
 from idunno.coordinator.state_machine.schema.effects import BlocksFreed, Effect
-from idunno.coordinator.state_machine.schema.names import PRIVATE_SINCE
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Block, VersionRecord
 from idunno.coordinator.state_machine.schema.results import FileGone, PutDone, PutOpen
 from idunno.coordinator.state_machine.state.roster import Roster
@@ -157,13 +157,11 @@ class FileService:
 
     async def may_read(self, block: BlockId, user: Actor) -> None:
         """Raises PermissionDenied when nothing that the user may read refers to the block."""
-        if permissions.may_read_block(block, user, self._coordinator.machine):
+        if may_read_block(block, user, self._coordinator.machine):
             return
         # The node that named the block may have applied more of the log than this one.
         machine = await self._coordinator.read(5.0)
-        if permissions.may_read_block(block, user, machine):
-            return
-        if user.role is Role.READER and machine.roster.machine_version < PRIVATE_SINCE:
+        if may_read_block(block, user, machine):
             return
         # A client reads its own blocks back when a commit needs more copies of them. That is
         # allowed when the user sent the block through this node, or when no file has it: then
@@ -183,7 +181,7 @@ class FileService:
         machine = self._coordinator.machine
         if actor.role is not Role.USER or block not in machine.references:
             return False
-        return not permissions.may_read_block(block, actor, machine)
+        return not may_read_block(block, actor, machine)
 
     async def locate(self, block: BlockId) -> list[NodeId]:
         return await self._where.locate(block)

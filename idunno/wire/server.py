@@ -73,15 +73,21 @@ class Server:
     """calls.Registrar: runs the handlers of a node for all peers that connect to it."""
 
     def __init__(
-        self, identify: Callable[[bytes | None], Peer | None], *, name: str, limits: Limits | None = None
+        self,
+        identify: Callable[[bytes | None], Peer | None],
+        *,
+        name: str,
+        limits: Limits | None = None,
+        guard: Callable[[Method[Any, Any], Handler[Any, Any]], Handler[Any, Any]] = lambda _, handler: handler,
     ) -> None:
         """`identify` returns the peer of a certificate, by the SHA-256 of its DER. None: the
         certificate is unknown.
 
         It is called with None, too, and may return a Peer of role ANYONE for anonymous peers.
         Anything more that it gives them is ignored. If it raises an IdunnoError, the peer is told
-        that error and is not admitted.
+        that error and is not admitted. `guard` wraps each handler that is registered.
         """
+        self._guard = guard
         self.name = name
         self.counters: Counter[str] = Counter()  # accepted, refused, cut: closed set of words
         self._quiet_log = QuietLog()
@@ -96,7 +102,7 @@ class Server:
 
     def register[Q: msgspec.Struct, A: msgspec.Struct](self, method: Method[Q, A], handler: Handler[Q, A]) -> None:
         assert method.name not in self._dispatch.handlers, f"two handlers for {method.name}"
-        self._dispatch.handlers[method.name] = (method, handler)
+        self._dispatch.handlers[method.name] = (method, self._guard(method, handler))
 
     def listen[Q: msgspec.Struct](self, method: Method[Q, Empty], listener: Listener[Q]) -> None:
         """For a method that is only notified, and often. It costs no task and no deadline, only a

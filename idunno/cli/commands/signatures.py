@@ -56,7 +56,7 @@ from idunno.models.kinds import BUILT_IN, kind
 from idunno.models.signature import COMPILED, DEFAULT, IMAGE, ImagePreprocessing, TensorSpec, call_timeout_s
 from idunno.planner.compat import stored_findings
 from idunno.planner.runs.supplied import unsupplied
-from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
+from idunno.scheduler.api.applications import STORED_MODEL, ByVersion, StoredModel
 from idunno.scheduler.api.calls import ModelInfo
 
 NAMES_SHOWN: Final = 8
@@ -81,7 +81,8 @@ def show_signature(model: str, *, as_toml: bool) -> None:
             text = write(found)
             return text, text
         config = await config_of(cluster, found.model)
-        settings = (await cluster.config(found.model)).settings if config else []
+        stored = await _stored(cluster, found)
+        settings = (await cluster.config(found.model)).settings if config and stored else []
         found = msgspec.structs.replace(
             _without_supplied(found, config),
             timeout_s=float(config.request_timeout or found.timeout_s),
@@ -95,12 +96,12 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         info = await cluster.model(found.model)
         urls = await web_urls(cluster, info)
         app = info if found.kind == WEB else None
-        container = await container_of(cluster, found.model, found.version) if app else None
-        may_run_code = found.kind not in BUILT_IN or kind(found.kind).runs_code
+        container = await container_of(cluster, found.model, found.version) if app and stored else None
+        may_run_code = stored is not None and (found.kind not in BUILT_IN or kind(found.kind).runs_code)
         parts = await parts_of(cluster, found) if found.in_place or may_run_code else ModelParts()
-        fetched, fetched_json = await _fetched(cluster, found) if may_run_code else ([], {})
+        fetched, fetched_json = await _fetched(cluster, stored) if stored and may_run_code else ([], {})
         warnings = await sandbox_warnings(cluster, found.model, found.version) if may_run_code else []
-        sets = await report_of(cluster, found.model) if app or config.volumes else DiscardedReport()
+        sets = await report_of(cluster, found.model) if stored and (app or config.volumes) else DiscardedReport()
         warnings += map(Finding.plain, () if config.ephemeral else set_lines(found.model, sets))
         unopened: list[str] = []
         await warn_of_unopened_gpus(cluster, info, unopened.append)
@@ -194,15 +195,19 @@ def _settings(model: str, settings: Sequence[Setting]) -> Iterator[str]:
         yield f"{line} (overridden by a flag of this version)" if one.overridden_by else line
 
 
-async def _fetched(cluster: Cluster, found: ModelSignature) -> tuple[list[str], dict[str, object]]:
+async def _stored(cluster: Cluster, found: ModelSignature) -> StoredModel | None:
+    """None for a model of another user, of which the page shows only how to call it."""
+    try:
+        return await cluster._call(STORED_MODEL, ByVersion(found.model, found.version))
+    except PermissionDenied:
+        return None
+
+
+async def _fetched(cluster: Cluster, stored: StoredModel) -> tuple[list[str], dict[str, object]]:
     """The lines and the JSON fields on the version's fetched files."""
-    stored = await cluster._call(STORED_MODEL, ByVersion(found.model, found.version))
     if not has_fetched(stored):
         return [], {}
-    try:
-        index = await index_of(cluster, stored)
-    except PermissionDenied:
-        return ["fetched: files that only its owners and admins can list"], {"fetched": {}}
+    index = await index_of(cluster, stored)
     files = {listing.shown(path, index): size for path, size in listing.listed(index).items()}
     lines = [f"fetched: {listing.amount(index)}", *listing.kept_lines(index)]
     return lines, {"fetched": {"size": index.size, "files": files}}

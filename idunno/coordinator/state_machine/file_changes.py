@@ -7,13 +7,13 @@ import msgspec
 
 from idunno.base.errors import NotFound
 from idunno.base.ids import check_file_name
-from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState, only_reader
+from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState, audience_of
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.names import ACCURACY, SCHEDULES, SYSTEM, job_of, lines_name
 from idunno.coordinator.state_machine.schema.records import Block
 from idunno.coordinator.state_machine.schema.results import Done, FileGone, Purged, PutDone, Restored
-from idunno.coordinator.state_machine.schema.team_commands import SCHEDULE, USER
+from idunno.coordinator.state_machine.schema.team_commands import FILE, SCHEDULE
 from idunno.coordinator.state_machine.state.trash import RetentionRule
 from idunno.wire.calls import Role
 
@@ -28,7 +28,7 @@ def _owner(machine: MachineState, name: str, caller: Caller) -> str:
 def _kept_owner(machine: MachineState, name: str, caller: Caller) -> str:
     """A co-owner's put leaves a file to its owner. Empty for any other put."""
     current = None if name.startswith(SYSTEM) else machine.namespace.find(name)
-    return current.owner if current and caller.actor.name in machine.shares.of(USER, current.owner).users else ""
+    return current.owner if current and caller.actor.name in machine.shares.co_owners(FILE, name, current.owner) else ""
 
 
 def _drop_earlier(machine: MachineState, name: str) -> None:
@@ -46,7 +46,9 @@ def _commit_put(machine: MachineState, command: c.CommitPut, caller: Caller) -> 
     kept = _kept_owner(machine, command.name, caller)
     done = machine.namespace.commit(command, _owner(machine, command.name, caller), machine.now_ms, kept)
     if put is not None:
-        machine.references.add(command.blocks, only_reader(put.name, put.owner))
+        machine.references.add(
+            command.blocks, audience_of(put.name, machine.namespace.version(put.name, done.version).owner)
+        )
         machine.emit(e.VersionMade(command.name, done.version, command.blocks))
         _drop_earlier(machine, command.name)
     return done
@@ -76,7 +78,7 @@ def _link_file(machine: MachineState, command: c.LinkFile, caller: Caller) -> Pu
     if source is None or source.owner != caller.actor.name or source.small:
         raise NotFound(f"{caller.actor.name} has stored no blocks as {command.source[:200]}: put the content")
     done = machine.namespace.add(name, source.size, source.blocks, source.owner, "", machine.now_ms, small=False)
-    machine.references.add(source.blocks, only_reader(name, source.owner))
+    machine.references.add(source.blocks, audience_of(name, source.owner))
     machine.emit(e.VersionMade(name, done.version, source.blocks))
     return done
 
@@ -124,7 +126,7 @@ def _restore_trash(machine: MachineState, command: c.RestoreTrash, caller: Calle
     if machine.recent.has(kind, command.name, caller.actor.name, caller.request):
         return Restored(command.name, 0, changed=False)
     owners = [entry.owner for entry in machine.namespace.trash.of(command.name)]
-    has_all = all(machine.shares.allows(caller.actor, USER, owner, owner) for owner in owners)
+    has_all = all(machine.shares.allows(caller.actor, FILE, command.name, owner) for owner in owners)
     count = machine.namespace.restore(command.name, None if has_all else caller.actor.name)
     machine.recent.add(kind, command.name, caller.actor.name, caller.request)
     return Restored(command.name, count)

@@ -4,7 +4,7 @@ The rules of machine.py apply."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -19,6 +19,7 @@ from idunno.coordinator.state_machine.schema.records import (
     KEPT,
     MOVED,
     NEVER_SERVED,
+    Block,
     ModelRecord,
     deployer_of,
     held_input,
@@ -31,6 +32,7 @@ from idunno.coordinator.state_machine.schema.team_commands import (
     JOB,
     MODEL,
     SCHEDULE,
+    USER,
     Transfer,
 )
 from idunno.coordinator.state_machine.state.secrets import holder_of
@@ -137,7 +139,7 @@ def _transfer(machine: MachineState, command: Transfer, caller: Caller) -> Done:
         elif kind == SCHEDULE:  # the node then writes its settings
             machine.shares.transferred(kind, name, owner, to)
         elif kind == FILE:
-            machine.namespace.transfer(name, owner, to)
+            _transfer_file(machine, name, owner, to)
     if jobs := [name for kind, name in objects if kind == JOB]:
         _transfer_jobs(machine, jobs, owner, to)
     lent = access_to_move(machine, command, caller.actor)
@@ -197,15 +199,22 @@ def _transfer_model(machine: MachineState, model: str, command: Transfer, actor:
     machine.emit(e.ModelChanged(model))
 
 
+def _transfer_file(machine: MachineState, name: str, owner: str, to: str) -> None:
+    for version in machine.namespace.transfer(name, owner, to):
+        _transfer_blocks(machine, stored_blocks(version), owner, to)
+
+
+def _transfer_blocks(machine: MachineState, blocks: Sequence[Block], owner: str, to: str) -> None:
+    """Move the right to read them."""
+    machine.references.add(blocks, (USER, to))
+    machine.references.remove(blocks, (USER, owner))
+
+
 def _transfer_jobs(machine: MachineState, jobs: list[str], owner: str, to: str) -> None:
-    """The right to read their blocks moves too."""
     for job in map(machine.ledger.job, jobs):
-        blocks = [] if job.input_small else list(held_input(job))
+        _transfer_blocks(machine, () if job.input_small else held_input(job), owner, to)
         for file in machine.namespace.below(job_directory(job.job)):
-            for version in machine.namespace.transfer(file, owner, to):
-                blocks += stored_blocks(version)
-        machine.references.add(blocks, to)
-        machine.references.remove(blocks, owner)
+            _transfer_file(machine, file, owner, to)
         machine.emit(e.JobChanged(job.job))
     machine.ledger.transfer(jobs, to)
 

@@ -16,6 +16,7 @@ from idunno.coordinator.state_machine.schema.names import input_name, job_direct
 from idunno.coordinator.state_machine.schema.records import JobRecord, Output, held_input
 from idunno.coordinator.state_machine.schema.results import Done, JobResult
 from idunno.coordinator.state_machine.schema.retention_commands import RetainJob, RetainJobs, checked_retention
+from idunno.coordinator.state_machine.schema.team_commands import USER
 from idunno.coordinator.state_machine.state.block_checks import check_blocks, small_block
 from idunno.coordinator.state_machine.state.ledger import FINISHED
 
@@ -31,7 +32,7 @@ def _submit_job(machine: MachineState, command: c.SubmitJob, caller: Caller) -> 
     source = machine.namespace.version(command.input_name, command.input_version)
     kept_ms = machine.kept_ms_of(command.kept_ms)
     done = machine.ledger.submit(command, caller.actor.name, model, source, machine.now_ms, kept_ms, pipeline)
-    machine.references.add(stored_blocks(source), caller.actor.name)
+    machine.references.add(stored_blocks(source), (USER, caller.actor.name))
     return machine.emit_if(done, e.JobChanged(command.job))
 
 
@@ -42,7 +43,7 @@ def _submit_request(machine: MachineState, command: c.SubmitRequest, caller: Cal
         machine.registry.get(command.name)
     source = machine.namespace.version(input_name(command.job), command.input_version)
     done = machine.ledger.submit_request(command, caller.actor.name, source, machine.now_ms)
-    machine.references.add(stored_blocks(source), caller.actor.name)
+    machine.references.add(stored_blocks(source), (USER, caller.actor.name))
     return machine.emit_if(done, e.JobChanged(command.job))
 
 
@@ -82,7 +83,7 @@ def _complete_task(machine: MachineState, command: c.CompleteTask, caller: Calle
     job = machine.ledger.job(command.job)
     machine.namespace.abort(command.put)
     made = machine.namespace.add(name, command.size, blocks, job.client, command.put, machine.now_ms, small=small)
-    machine.references.add(() if small else blocks, job.client)
+    machine.references.add(() if small else blocks, (USER, job.client))
     done = machine.ledger.complete(command, Output(name, command.size, blocks, small), machine.now_ms)
     machine.emit(e.VersionMade(name, made.version, blocks))
     if machine.ledger.job(job.job).state == "success":
@@ -139,7 +140,7 @@ def _expire_job(machine: MachineState, command: c.ExpireJob, caller: Caller) -> 
 def _drop_job(machine: MachineState, name: str) -> JobRecord:
     """Forget a finished job, but not its files."""
     job = machine.ledger.forget(name)
-    machine.references.remove(() if job.input_small else held_input(job), job.client)
+    machine.references.remove(() if job.input_small else held_input(job), (USER, job.client))
     machine.emit(e.JobChanged(name))
     machine.namespace.abort_below(job_directory(name))
     return job
@@ -154,7 +155,7 @@ def drop_input(machine: MachineState, job: str) -> None:
     record = machine.ledger.job(job)
     if record.drops_input and not record.input_dropped:
         machine.ledger.update(job, input_dropped=True)
-        machine.references.remove(() if record.input_small else record.input_blocks, record.client)
+        machine.references.remove(() if record.input_small else record.input_blocks, (USER, record.client))
         machine.remove_files([input_name(job)])
 
 

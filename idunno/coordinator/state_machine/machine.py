@@ -40,7 +40,7 @@ from idunno.coordinator.state_machine import (
     volume_replacements,
 )
 from idunno.coordinator.state_machine import snapshot as snapshots
-from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState, only_reader, stored_blocks
+from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState, audience_of, stored_blocks
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.applications import Applications
@@ -48,6 +48,7 @@ from idunno.coordinator.state_machine.schema.configs import ConfigTable
 from idunno.coordinator.state_machine.schema.domains import DomainTable
 from idunno.coordinator.state_machine.schema.length_limits import check_lengths
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, check_not_too_old, held_input
+from idunno.coordinator.state_machine.schema.team_commands import USER
 from idunno.coordinator.state_machine.schema.volumes import VolumeTable
 from idunno.coordinator.state_machine.state.audit_log import AuditLog
 from idunno.coordinator.state_machine.state.block_references import References
@@ -217,14 +218,14 @@ class ClusterStateMachine(MachineState):
         """The references, counted again from the parts. They must equal `references`."""
         counted = References()
         for name, record in self.namespace.each():
-            counted.add(stored_blocks(record), only_reader(name, record.owner))
+            counted.add(stored_blocks(record), audience_of(name, record.owner))
         for entry in self.namespace.trash.entries.values():
             for record in entry.versions:
-                counted.add(stored_blocks(record))
+                counted.add(stored_blocks(record), audience_of(entry.name, record.owner))
         for model in self.registry.all_versions():
             counted.add_version(model)
         for job in self.ledger.jobs():
-            counted.add(() if job.input_small else held_input(job), job.client)
+            counted.add(() if job.input_small else held_input(job), (USER, job.client))
         return counted
 
     def digest(self) -> bytes:

@@ -13,21 +13,20 @@ from idunno.coordinator.state_machine.schema.applications import Applications
 from idunno.coordinator.state_machine.schema.configs import ConfigRecord, ConfigTable
 from idunno.coordinator.state_machine.schema.domains import DomainTable
 from idunno.coordinator.state_machine.schema.names import (
-    ACCURACY,
-    SCHEDULES,
+    SIGNATURES,
     description_name,
     is_of_volume,
-    is_private,
     job_of,
     model_of,
+    model_of_signature,
 )
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, Block, ModelRecord, VersionRecord
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.retention_commands import checked_retention
-from idunno.coordinator.state_machine.schema.team_commands import MODEL
+from idunno.coordinator.state_machine.schema.team_commands import MODEL, USER
 from idunno.coordinator.state_machine.schema.volumes import VolumeRecord, VolumeTable
 from idunno.coordinator.state_machine.state.audit_log import AuditLog
-from idunno.coordinator.state_machine.state.block_references import Audience, PrivateTo, References
+from idunno.coordinator.state_machine.state.block_references import EVERYBODY, Audience, References
 from idunno.coordinator.state_machine.state.leaps import VOID_MS, Leaps, time_before, with_leap
 from idunno.coordinator.state_machine.state.ledger import Ledger
 from idunno.coordinator.state_machine.state.namespace import Namespace
@@ -204,22 +203,23 @@ class MachineState:
 
     def release_blocks(self, versions: Iterable[VersionRecord], name: str = "") -> None:
         """Release the blocks of these purged versions. `name`: their file's name, which matters
-        only for private files. Those never enter the trash."""
+        only for system files. Those never enter the trash."""
         for record in versions:
-            self.references.remove(stored_blocks(record), only_reader(name, record.owner))
+            self.references.remove(stored_blocks(record), audience_of(name, record.owner))
 
 
 type Handlers = dict[type[Any], Callable[[MachineState, Any, Caller], msgspec.Struct]]
 """Command handlers by command type."""
 
 
-def only_reader(name: str, owner: str) -> Audience | None:
-    """The only user that may read the file; None: everybody may."""
+def audience_of(name: str, owner: str) -> Audience:
+    """Who may read the blocks of this file."""
+    model = model_of(name) or ""
     if is_of_volume(name):
-        return PrivateTo(model=model_of(name) or "")
-    if is_private(name):
-        return PrivateTo(user=owner)
-    return owner if job_of(name) is not None or name.startswith((ACCURACY, SCHEDULES)) else None
+        return MODEL, model
+    if name.startswith(SIGNATURES):
+        return MODEL, model_of_signature(name)
+    return EVERYBODY if name == description_name(model) else (USER, owner)
 
 
 def stored_blocks(record: VersionRecord) -> tuple[Block, ...]:

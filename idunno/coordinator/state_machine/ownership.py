@@ -6,9 +6,10 @@ from collections.abc import Collection
 from typing import Final
 
 from idunno.base.aliases import clipper_model, names_with
-from idunno.base.errors import Conflict, InvalidArgument, NotFound
-from idunno.base.ids import application_named
+from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound
+from idunno.base.ids import application_named, check_file_name
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
+from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.coordinator.state_machine.schema.commands import Deploy, SetApplication
 from idunno.coordinator.state_machine.schema.configs import ConfigRecord, SetConfig
@@ -24,6 +25,7 @@ from idunno.coordinator.state_machine.schema.team_commands import (
     Share,
 )
 from idunno.coordinator.state_machine.state.ledger import FINISHED
+from idunno.coordinator.state_machine.state.shares import PREFIXES_MAX, PREFIXES_SINCE, shared_as
 from idunno.models.hosted.config import NO_CONFIG
 from idunno.wire.calls import Actor, Role
 
@@ -142,7 +144,7 @@ def can_transfer(machine: MachineState, kind: str, name: str, owner: str) -> boo
     return kind == APPLICATION or (kind == FILE and not name.startswith(SYSTEM))
 
 
-def check_recipient(machine: MachineState, name: str, giver: Actor) -> None:
+def check_recipient(machine: MachineState, name: str, giver: Actor, *, may_be_reader: bool = False) -> None:
     """Raises NotFound, InvalidArgument."""
     # The user of a node's own socket is in no roster.
     if name.endswith("@local") and (name == giver.name or machine.audit.has_actor(name)):
@@ -150,22 +152,29 @@ def check_recipient(machine: MachineState, name: str, giver: Actor) -> None:
     user = machine.roster.user(name)
     if user is None or not user.fingerprint:
         raise NotFound(f"there is no user {name[:80]!r} with access: a user must log in first; see `idunno users`")
-    if user.role == Role.READER.value:
+    if user.role == Role.READER.value and not may_be_reader:
         raise InvalidArgument(f"{name} is a reader, and can change nothing: choose a user or an admin")
 
 
 def _share(machine: MachineState, command: Share, caller: Caller) -> Done:
-    for kind, name in command.objects:
-        if not _is_shareable(machine, kind, name, command.owner):
-            raise Conflict(f"{command.owner} has no {kind} {name} to share: see `idunno owner ls`")
-        if not command.remove:
-            check_recipient(machine, command.user, caller.actor)
-            machine.shares.check_room(kind, name, command.user)
-    changes = [machine.shares.share(*pair, command.user, remove=command.remove) for pair in command.objects]
-    return Done(changed=any(changes))
+    shares, owner = machine.shares, command.owner
+    records = [(kind, shared_as(kind, name, owner)) for kind, name in command.objects]
+    for (kind, name), record in zip(command.objects, records, strict=True):
+        if not _is_shareable(machine, kind, name, owner):
+            raise Conflict(f"{owner} has no {kind} {name} to share: see `idunno owner ls`")
+        if command.remove:
+            continue
+        check_recipient(machine, command.user, caller.actor, may_be_reader=kind == FILE)
+        shares.check_room(*record, command.user)
+        if kind == FILE and not shares.of(*record).users and len(shares.prefixes_of(owner)) >= PREFIXES_MAX:
+            raise Exhausted(f"{owner} shares {PREFIXES_MAX:,} prefixes, which is the limit: share a folder above them")
+    changes = [shares.share(*record, command.user, remove=command.remove) for record in records]
+    return machine.emit_if(Done(changed=any(changes)), e.RosterChanged())  # gateways must know the co-owners
 
 
 def _is_shareable(machine: MachineState, kind: str, name: str, owner: str) -> bool:
+    if kind == FILE:
+        return machine.roster.machine_version >= PREFIXES_SINCE and bool(check_file_name(name.removesuffix("/")))
     if kind == SCHEDULE:
         return machine.namespace.find(schedule_name(name)) is not None
     if kind == USER and machine.roster.user(name) is None and not name.endswith("@local"):

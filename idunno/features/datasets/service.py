@@ -18,7 +18,7 @@ from idunno.jobs.datasets.selection import Selection
 from idunno.jobs.datasets.spec import DatasetReport, DatasetSpec, newest_option
 from idunno.jobs.error_limit import errors_allowed
 from idunno.models import options
-from idunno.scheduler.handlers.jobs import visible
+from idunno.scheduler.handlers.jobs import owned
 from idunno.wire.calls import Actor, Call, Empty, Registrar
 from idunno.worker.datasets.run import Runs
 
@@ -71,7 +71,7 @@ class DatasetService:
         return Empty()
 
     async def _on_report(self, call: Call[GetReport]) -> DatasetReport:
-        record = visible(await self._coordinator.read(call.remaining_s()), call.request.job, call.actor)
+        record = owned(await self._coordinator.read(call.remaining_s()), call.request.job, call.actor)
         if record.dataset is None:
             raise InvalidArgument(f"job {record.job} is not a dataset job: see `idunno results {record.job}`")
         return msgspec.json.decode(record.dataset.report or b"{}", type=DatasetReport)

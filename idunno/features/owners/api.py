@@ -18,7 +18,7 @@ PAGE_ROWS: Final = 100
 class Ownership(msgspec.Struct, AsDataclass, frozen=True):
     """An object, and who may change it beside admins."""
 
-    kind: str  # model | application | schedule | user (all that this user owns)
+    kind: str  # model | application | schedule | file (a folder or a file) | user (all that this user owns)
     name: str
     owner: str
     co_owners: list[str]
@@ -33,10 +33,11 @@ class OwnerChange(msgspec.Struct, AsDataclass, frozen=True):
     files: int = 0
     jobs: int = 0
     warnings: list[str] = []  # what is left to do
+    prefixes: list[str] = []  # the folders and files of the store that are shared
 
 
 class ChangeOwner(msgspec.Struct, frozen=True):
-    kind: str  # model (also for an application) | schedule | user
+    kind: str  # model (also for an application, and for files) | schedule | user
     name: str
     user: str  # the new owner, or the co-owner
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 @group("owner", section=Section.MODELS, brief="hand over or share", example="idunno owner share churn --with bea")
 def owner() -> None:
-    """List, hand over and share models, applications and schedules."""
+    """List, hand over and share models, applications, schedules and files."""
 
 
 _selection = together(
@@ -63,9 +63,10 @@ def transfer(to: str, **options: str | None) -> None:
 @_selection
 @click.option("--with", "user", type=TEXT, required=True, metavar="USER", help="The co-owner.")
 def share(user: str, **options: str | None) -> None:
-    """Let another user change the model or application NAME as its owner does.
+    """Let another user see and change the model, application or file NAME as its owner does.
 
-    --all-of also covers files, and later objects. Sharing grants no locations or servers.
+    A NAME that ends in a slash covers your files in that folder of the store, also later ones.
+    --all-of also covers files, jobs, and later objects. Sharing grants no locations or servers.
     """
     selected = _selected(options)
     _say(f"shared with {user}", work(lambda cluster: cluster.share(user=user, **selected)), options["all_of"])
@@ -85,7 +86,7 @@ def _say(done: str, change: OwnerChange, all_of: str | None = None) -> None:
     from idunno.coordinator.api import Owned
 
     owned = Owned(change.models, change.applications, change.files, change.jobs, change.schedules)
-    what = f"all that {all_of} owns" if all_of else owned_in_words(owned)
+    what = f"all that {all_of} owns" if all_of else ", ".join(change.prefixes) or owned_in_words(owned)
     result(change, render.printable(f"{done}: {what}"))
 
 

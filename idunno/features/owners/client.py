@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from idunno.base.errors import InvalidArgument
 from idunno.client import compat
 from idunno.client.connection.base import Base, log
@@ -13,7 +15,7 @@ from idunno.wire.calls import Method
 
 class Owners(Base):
     async def owners(self, user: str = "") -> list[Ownership]:
-        """List the owners and co-owners of models, applications and your schedules.
+        """List the owners and co-owners of models, applications, shared files and your schedules.
 
         With `user`, only what that user owns or co-owns.
 
@@ -27,7 +29,8 @@ class Owners(Base):
                 )
             rows += page.rows
             if len(page.rows) < api.PAGE_ROWS:
-                return rows
+                # The nodes tell one user's prefix from another's by the name before it.
+                return [replace(row, name=row.name.removeprefix(row.owner + "/")) for row in rows]
 
     async def transfer(self, name: str = "", *, to: str, schedule: str = "", all_of: str = "") -> OwnerChange:
         """Hand a model or application, a schedule, or all that a user owns over to another user.
@@ -43,8 +46,9 @@ class Owners(Base):
     async def share(self, name: str = "", *, user: str, schedule: str = "", all_of: str = "") -> OwnerChange:
         """Make `user` a co-owner, who may do what the owner may, except transfer and share.
 
-        The other arguments are as in `transfer`. `all_of` also covers files, and later objects.
-        It grants no locations or servers. Raises NotFound, PermissionDenied.
+        The other arguments are as in `transfer`. `name` may also be a file of the store, or a
+        folder that ends in a slash, for your files in it. `all_of` also covers files, jobs, and
+        later objects. It grants no locations or servers. Raises NotFound, PermissionDenied.
 
         >>> await cluster.share("iris", user="bea")
         """

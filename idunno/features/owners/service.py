@@ -12,11 +12,13 @@ from idunno.base.text import some_of
 from idunno.coordinator.api import ByUser
 from idunno.coordinator.owners import model_owners, transfer, transfer_files
 from idunno.coordinator.state_machine import hand_over, permissions
+from idunno.coordinator.state_machine.machine_state import MachineState
 from idunno.coordinator.state_machine.ownership import can_transfer, check_recipient, family, owner_of
 from idunno.coordinator.state_machine.schema.commands import SINCE, GrantPorts
 from idunno.coordinator.state_machine.schema.team_commands import (
     ACCESS,
     APPLICATION,
+    FILE,
     JOB,
     MODEL,
     OBJECTS_MAX,
@@ -25,6 +27,7 @@ from idunno.coordinator.state_machine.schema.team_commands import (
     Share,
     Transfer,
 )
+from idunno.coordinator.state_machine.state.shares import PREFIXES_SINCE, shared_as
 from idunno.features.owners import api, core
 from idunno.features.owners.api import ChangeOwner, ListOwners, OwnerChange, OwnerPage, Ownership
 from idunno.features.schedules.service.records import Settings
@@ -44,7 +47,13 @@ class _Selection(NamedTuple):
 
     def result(self, warnings: list[str], files: int = 0) -> OwnerChange:
         return OwnerChange(
-            self.names(MODEL), self.names(APPLICATION), self.names(SCHEDULE), files, len(self.names(JOB)), warnings
+            self.names(MODEL),
+            self.names(APPLICATION),
+            self.names(SCHEDULE),
+            files,
+            len(self.names(JOB)),
+            warnings,
+            self.names(FILE),
         )
 
 
@@ -64,7 +73,7 @@ class OwnerService:
         shares = (await self._node.cluster.read(left_s(call))).shares
         objects = sorted(self._objects(await self._schedules.owners()))
         rows = (
-            Ownership(kind, name, owner, shares.co_owners(kind, name, owner))
+            Ownership(kind, name, owner, shares.co_owners(kind, name.removeprefix(owner + "/"), owner))
             for kind, name, owner in objects
             if (kind, name) > call.request.after and (kind != SCHEDULE or shares.allows(call.actor, kind, name, owner))
         )
@@ -79,13 +88,15 @@ class OwnerService:
         yield from ((MODEL, model, owner) for model, owner in model_owners(self._node.machine).items())
         yield from ((APPLICATION, record.name, record.owner) for record in self._node.machine.applications.each())
         yield from ((SCHEDULE, name, owner) for name, owner in schedule_owners.items())
-        yield from (
-            (USER, share.name, share.name) for share in self._node.machine.shares.records() if share.kind == USER
-        )
+        for share in self._node.machine.shares.records():
+            if share.kind in (USER, FILE):
+                yield share.kind, share.name, share.name.partition("/")[0]
 
     async def _transfer(self, call: Call[ChangeOwner]) -> OwnerChange:
         selection, to = await self._select(call), call.request.user
         owner, is_all = selection.owner, call.request.kind == USER
+        if selection.names(FILE):
+            raise InvalidArgument("files are transferred only with all that a user owns: write --all-of USER")
         # Perhaps a retry. But an admin's transfer of a schedule also accepts it.
         if owner == to and not (selection.names(SCHEDULE) and call.actor.may(Role.ADMIN)):
             return selection.result([])
@@ -142,7 +153,9 @@ class OwnerService:
         owner, shares = selection.owner, self._node.machine.shares
         if user == owner:
             raise InvalidArgument(f"{user} is the owner: name another user, or see `idunno owner transfer --help`")
-        was_shared = any(user in shares.of(*pair).users for pair in selection.objects)
+        was_shared = any(
+            user in shares.of(kind, shared_as(kind, name, owner)).users for kind, name in selection.objects
+        )
         for at in range(0, len(selection.objects), OBJECTS_MAX):
             command = Share(tuple(selection.objects[at : at + OBJECTS_MAX]), owner, user, remove)
             await self._node.cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
@@ -160,9 +173,12 @@ class OwnerService:
         return selection.result([] if was_shared else [f"{user[:80]} was not a co-owner: see `idunno owner ls`"])
 
     async def _select(self, call: Call[ChangeOwner]) -> _Selection:
-        kind, name = call.request.kind, call.request.name
+        kind, name = call.request.kind, call.request.name.removeprefix(SDFS)
         machine = await self._node.cluster.read(left_s(call))
         machine.roster.require_version(SINCE[Transfer], "a transfer or a share")
+        if kind == MODEL and _names_files(machine, name):
+            machine.roster.require_version(PREFIXES_SINCE, "sharing files")
+            return _Selection(owner_of(machine, FILE, name) or call.actor.name, [(FILE, name)])
         if kind == USER:
             return _Selection(name, [(USER, name)])
         if kind == SCHEDULE:
@@ -172,7 +188,7 @@ class OwnerService:
         owners = [owner for its_kind in (MODEL, APPLICATION) if (owner := owner_of(machine, its_kind, name))]
         if not owners:
             hint = f"write --schedule {name}" if name in await self._schedules.owners() else "see `idunno owner ls`"
-            raise NotFound(f"there is no model or application {name[:80]!r}: {hint}")
+            raise NotFound(f"there is no model, application or file {name[:80]!r} (a folder ends in /): {hint}")
         owner = next((owner for owner in owners if owner != call.request.user), owners[0])
         return _Selection(owner, [pair for pair in family(machine, name) if owner_of(machine, *pair) == owner])
 
@@ -201,6 +217,11 @@ class OwnerService:
             yield f"the retention rules of {owner} no longer apply to these files: see `idunno retain`"
         if any(key.user == owner and not key.revoked for key in machine.roster.tokens()):
             yield f"the HTTP keys of {owner} end when that user is revoked: see `idunno token ls`"
+
+
+def _names_files(machine: MachineState, name: str) -> bool:
+    """No model has a slash in its name. Of a model and a file with one name, the model is meant."""
+    return "/" in name or not (family(machine, name) or machine.namespace.find(name) is None)
 
 
 def _still_runs(settings: Settings) -> str:

@@ -28,6 +28,7 @@ from idunno.coordinator.api import (
 from idunno.coordinator.messages import KNOWN_MEMBERS, KnownMembers
 from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.state_machine.permissions.reading import sees_all
 from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.coordinator.state_machine.schema.records import ModelRecord
 from idunno.features.canary.service import rolled_back
@@ -201,7 +202,9 @@ class StatusService:
             leader_view = await self._view_for(call)
         else:
             leader_view, streams = await asyncio.gather(self._view_for(call), self._streams.overview())
-        response = status(self._seen(leader_view, streams, call.actor), every_problem=call.request.every_problem)
+        # For other callers, the rule of this call shortens the list once it has hidden its details.
+        is_whole = call.request.every_problem or not sees_all(call.actor, self._node.machine)
+        response = status(self._seen(leader_view, streams, call.actor), every_problem=is_whole)
         return replace(response, attention=merged(response.attention))
 
     async def _view_for(self, call: Call[Status]) -> LeaderView | None:

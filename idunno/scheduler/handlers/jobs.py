@@ -19,9 +19,11 @@ from idunno.base.errors import InvalidArgument, NotReady, PermissionDenied
 from idunno.base.ids import application_named, begun_by
 from idunno.coordinator.state_machine import job_targets
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.state_machine.permissions.reading import sees_all
 from idunno.coordinator.state_machine.schema.commands import SINCE, CancelJob, ForgetJob, SubmitJob, SubmitRequest
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import JobRecord, TaskRecord
+from idunno.coordinator.state_machine.schema.team_commands import JOB
 from idunno.coordinator.state_machine.state.ledger import FINISHED
 from idunno.formats.members import SHARD
 from idunno.jobs.datasets.spec import STRICT_SINCE, drop_option
@@ -215,7 +217,7 @@ class JobCalls(Handlers):
     async def outputs(self, call: Call[JobRequest]) -> Outputs:
         request = call.request
         machine = await self._cluster.read(left_s(call))
-        record = visible(machine, request.job, call.actor)
+        record = owned(machine, request.job, call.actor)
         if record.dataset is not None:
             raise InvalidArgument(f"job {record.job} writes its results to {record.dataset.output}: read them there")
         ended = machine.ledger.ended(record.job, machine.ledger.task_at(record.job, max(0, request.first)))
@@ -292,8 +294,16 @@ def visible(machine: ClusterStateMachine, job: str, actor: Actor) -> JobRecord:
     if record is None:
         begun = begun_by(job, job_ids(machine, actor), "job") if len(job) < JOB_ID_CHARS else None
         return machine.ledger.job(begun or job)
-    if actor.role is Role.USER and record.client != actor.name:
+    if actor.role is Role.USER and not machine.shares.allows(actor, JOB, job, record.client):
         raise PermissionDenied(f"job {job} belongs to {record.client}; to see your own jobs: `idunno jobs`")
+    return record
+
+
+def owned(machine: ClusterStateMachine, job: str, actor: Actor) -> JobRecord:
+    """As `visible`, for its results and errors, which readers do not get."""
+    record = visible(machine, job, actor)
+    if not (machine.shares.allows(actor, JOB, record.job, record.client) or sees_all(actor, machine)):
+        raise PermissionDenied(f"the results of job {record.job} belong to {record.client}, and are private")
     return record
 
 

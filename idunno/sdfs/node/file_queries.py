@@ -16,8 +16,8 @@ from idunno.base.ids import BlockId, NodeId
 from idunno.base.times import iso_time
 from idunno.coordinator.ports import Coordination
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.coordinator.state_machine.permissions import check_read, may_read
-from idunno.coordinator.state_machine.schema.names import input_of
+from idunno.coordinator.state_machine.permissions.reading import check_read, may_read
+from idunno.coordinator.state_machine.schema.names import SYSTEM, input_of
 from idunno.coordinator.state_machine.schema.records import Block, NodeRecord, VersionRecord
 from idunno.coordinator.state_machine.state.namespace import Namespace
 from idunno.sdfs.core.api import (
@@ -163,8 +163,9 @@ class Views:
         after, more = request.after, True
         while more and not rows:  # a page on which this actor may see nothing is not the end
             names, more = machine.namespace.names(request.prefix, after, limit, system=request.system)
-            seen = [(name, machine.namespace.history(name)) for name in names if may_read(name, call.actor, machine)]
-            for name, versions in seen:
+            # Without the names of others' files, a part of a folder would pass for the whole.
+            shown = (name for name in names if not name.startswith(SYSTEM) or may_read(name, call.actor, machine))
+            for name, versions in [(name, machine.namespace.history(name)) for name in shown]:
                 rows.append(await _long_row(name, versions, turns) if request.long else _list_row(name, versions))
             after = names[-1] if names else after
             await asyncio.sleep(0)  # other work first: a listing is in no hurry

@@ -10,11 +10,15 @@ from msgspec.structs import replace
 from idunno.base.errors import Exhausted
 from idunno.coordinator.state_machine.schema.records import Record
 from idunno.coordinator.state_machine.schema.snapshot_rows import Row
-from idunno.coordinator.state_machine.schema.team_commands import MODEL, USER
+from idunno.coordinator.state_machine.schema.team_commands import FILE, MODEL, USER
 from idunno.wire.calls import Actor, Role
 
 USERS_MAX: Final = 100
 """Co-owners of one object, and as many former owners."""
+PREFIXES_MAX: Final = 1_000
+"""The folders and files that one user shares."""
+PREFIXES_SINCE: Final = 12
+"""The state machine version from which files are private, and their prefixes can be shared."""
 
 
 class ShareRecord(Record, frozen=True):
@@ -26,6 +30,16 @@ class ShareRecord(Record, frozen=True):
     # the last of them owns it, and from which version on.
     addresses: tuple[str, ...] = ()
     accepted_version: int = 0
+
+
+def shared_as(kind: str, name: str, owner: str) -> str:
+    """The name of an object's record. Nobody owns a prefix: each user shares its own files."""
+    return f"{owner}/{name}" if kind == FILE else name
+
+
+def _prefixes(file: str) -> list[str]:
+    """The file's folders, and the file itself."""
+    return [file[: at + 1] for at, character in enumerate(file) if character == "/"] + [file]
 
 
 class Shares:
@@ -42,7 +56,12 @@ class Shares:
         return self._records.get((kind, name)) or ShareRecord(kind, name)
 
     def co_owners(self, kind: str, name: str, owner: str) -> list[str]:
-        return sorted({*self.of(kind, name).users, *self.of(USER, owner).users} - {owner})
+        names = [shared_as(kind, one, owner) for one in (_prefixes(name) if kind == FILE else [name])]
+        records = [self.of(USER, owner), *(self.of(kind, one) for one in names)]
+        return sorted({user for record in records for user in record.users} - {owner})
+
+    def prefixes_of(self, owner: str) -> list[ShareRecord]:
+        return [one for one in self.records() if one.kind == FILE and one.name.startswith(shared_as(FILE, "", owner))]
 
     def models_of(self, user: str) -> list[str]:
         """Those that are shared with the user by name."""

@@ -57,12 +57,10 @@ def root_for(locations: Sequence[Location], actor: Actor, url: str, *, writes: b
 
 def check_readers(locations: Sequence[Location], source: str, output: str) -> None:
     """Raises PermissionDenied if a user can read some of `output`, but not all of `source`. The
-    locations must not list admins."""
+    locations must not list admins. What a job writes to `sdfs:` is private to its user."""
     if source.startswith(SDFS):
         return
     step = "choose another output, or allow it with --share-results"
-    if output.startswith(SDFS):
-        raise PermissionDenied(f"every user can read {output}, but not {source}: {step}")
     readers = {user for location in locations if contains(location.url, source) for user in location.users}
     for location in locations:
         if (contains(location.url, output) or contains(output, location.url)) and set(location.users) - readers:

@@ -21,6 +21,7 @@ from idunno.base.errors import Conflict, NotFound, Unavailable
 from idunno.base.tasks import for_each
 from idunno.base.times import slow_link_s
 from idunno.coordinator.ports import Log
+from idunno.coordinator.state_machine.permissions import reading
 from idunno.coordinator.state_machine.schema.records import Block, VersionRecord
 from idunno.coordinator.state_machine.state.namespace import Namespace
 from idunno.features.locations.core.messages import PAGE_FILES
@@ -30,6 +31,7 @@ from idunno.jobs.urls import SDFS
 from idunno.sdfs.client.file_calls import REQUEST_S
 from idunno.sdfs.client.file_client import FileClient, appending_to
 from idunno.sdfs.core.block_id import Offload
+from idunno.wire.calls import Actor
 
 TRANSFER_S: Final = 900.0
 CALLS_AT_ONCE: Final = 16
@@ -37,7 +39,8 @@ DOWNLOADS_AT_ONCE: Final = 2
 
 
 class SdfsStore:
-    def __init__(self, cluster: Log, files: FileClient, disk: Disk, offload: Offload) -> None:
+    def __init__(self, cluster: Log, actor: Actor, files: FileClient, disk: Disk, offload: Offload) -> None:
+        self._actor = actor
         self._cluster, self._files, self._disk, self._offload = cluster, files, disk, offload
 
     async def list(self, folder: str) -> Sequence[Entry]:
@@ -160,6 +163,7 @@ class SdfsStore:
     async def _unchanged(self, folder: str, files: Sequence[Entry]) -> Namespace:
         namespace = await self._namespace()
         for file in dict.fromkeys(files):
+            reading.check_read(_stored(folder, file.name), self._actor, self._cluster.machine)
             check_read(folder, file, _find(namespace, folder, file.name))
         return namespace
 

@@ -88,7 +88,7 @@ class LocationService:
         if actor not in self._sdfs_stores:
             caller = LocalCaller(self._node.server, Peer(actor, local=True))
             node, files = self._node, self._file_client(lambda: caller)
-            self._sdfs_stores[actor] = SdfsStore(node.cluster, files, node.disk, node.offload)
+            self._sdfs_stores[actor] = SdfsStore(node.cluster, actor, files, node.disk, node.offload)
         return self._sdfs_stores[actor]
 
     async def _add(self, call: Call[api.AddLocation]) -> api.LocationCheck:

@@ -20,13 +20,14 @@ import msgspec
 from idunno.base.errors import IdunnoError, InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import BEGINNING_MIN
 from idunno.coordinator.state_machine.permissions import owned_since
+from idunno.coordinator.state_machine.permissions.reading import sees_all
 from idunno.coordinator.state_machine.schema.records import JobRecord, target_of
 from idunno.features.tracing.api import JOIN_TRACE, TRACE, GetTrace, JoinTrace, Span, Trace
 from idunno.features.tracing.core.propagation import checked, is_sampled, long_id, parse_traceparent
 from idunno.features.tracing.core.spans import context_of, span_id, with_stages
 from idunno.gateway.inference.core.history import KEPT_MAX, PastRequest
 from idunno.node.system.context import NodeContext
-from idunno.scheduler.handlers.jobs import visible
+from idunno.scheduler.handlers.jobs import owned
 from idunno.wire.calls import Actor, Call, Empty, Method, Role, left_s
 from idunno.worker.core.task_times import TaskTimes
 
@@ -132,7 +133,7 @@ class TraceService:
         if not (traceparent := checked(call.request.traceparent)):
             raise InvalidArgument("a traceparent has the form 00-TRACE-SPAN-01, with 32 and 16 hexadecimal digits")
         machine = await self._node.cluster.read(left_s(call))
-        self._joined[visible(machine, call.request.job, call.actor).job] = traceparent
+        self._joined[owned(machine, call.request.job, call.actor).job] = traceparent
         if len(self._joined) > JOINED_MAX:
             del self._joined[next(iter(self._joined))]
         return Empty()
@@ -202,7 +203,7 @@ class TraceService:
         with contextlib.suppress(IdunnoError):  # without a scheduler, what this node has applied will do
             await self._node.cluster.read(READ_S)
         try:
-            named = visible(self._node.machine, what, actor).job
+            named = owned(self._node.machine, what, actor).job
         except NotFound:
             named = ""
         silent: dict[str, str] = {}
@@ -210,9 +211,9 @@ class TraceService:
         joined = ({named: ""} if named else {}) | {job: parent for one in found for job, parent in one.joined.items()}
         jobs = self._visible(joined, actor)
         requests = [past for one in found for past in one.requests]
-        if actor.role is Role.USER:
-            owned = owned_since(self._node.machine, actor)
-            requests = [one for one in requests if one.client == actor.name or one.at >= owned.get(one.model, math.inf)]
+        if not sees_all(actor, self._node.machine):
+            since = owned_since(self._node.machine, actor)
+            requests = [one for one in requests if one.client == actor.name or one.at >= since.get(one.model, math.inf)]
         if not jobs and not requests:
             if len(what) < BEGINNING_MIN:
                 raise NotFound(f"{what!r} is too short: write at least {BEGINNING_MIN} characters of a job's id")
@@ -238,7 +239,7 @@ class TraceService:
         found = []
         for job in jobs:
             try:
-                found.append(visible(self._node.machine, job, actor))
+                found.append(owned(self._node.machine, job, actor))
             except NotFound, PermissionDenied:  # it is forgotten, or another user's in the same trace
                 continue
         return found

@@ -166,10 +166,7 @@ def changes(
     for worker in workers.failed:
         # A version that is loading would fail after three failures, while others may just be slow.
         if record.state != "undeployed" and have < wanted and worker.node in retried:
-            assign(
-                worker.node,
-                f"it is tried again, because only {have} of {wanted} workers are there; its last error: {worker.error}",
-            )
+            assign(worker.node, f"it is tried again, because only {have} of {wanted} workers are there")
             have += 1
     if have == 0 and not workers.draining and workers.failed and record.state != "failed":
         again = min(workers.failed, key=lambda worker: (worker.since_ms, worker.node))

@@ -12,23 +12,31 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
 from idunno.base.errors import Conflict, PermissionDenied
-from idunno.base.ids import ENDPOINT, BlockId, NodeId, application_named, check_file_name
+from idunno.base.ids import ENDPOINT, NodeId, check_file_name
 from idunno.coordinator.state_machine.ownership import creator, owner_of
+from idunno.coordinator.state_machine.permissions.reading import (
+    check_read,
+    files_read,
+    has_private_errors,
+    may_read,
+    owns,
+    sees,
+    sees_all,
+    unreadable,
+    was_readable,
+)
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands, key_commands, retention_commands, volumes
 from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.coordinator.state_machine.schema.configs import SetConfig
 from idunno.coordinator.state_machine.schema.domains import SetDomain, SetOrders, TryDomain
 from idunno.coordinator.state_machine.schema.names import (
-    ACCURACY,
     PRIVATE_SINCE,
-    SCHEDULES,
     SYSTEM,
     input_name,
     input_of,
     is_of_volume,
     is_private,
-    job_of,
     model_of,
     private_directory,
 )
@@ -42,11 +50,14 @@ from idunno.coordinator.state_machine.schema.team_commands import (
     Share,
     Transfer,
 )
+from idunno.coordinator.state_machine.state.shares import PREFIXES_SINCE
 from idunno.wire.calls import Actor, Role
 
 if TYPE_CHECKING:
     from idunno.coordinator.state_machine.machine import ClusterStateMachine
     from idunno.coordinator.state_machine.state.roster import Roster
+
+__all__ = ["check_read", "has_private_errors", "may_read", "owns", "sees", "sees_all"]
 
 Check = Callable[[Any, Actor, "ClusterStateMachine"], None]
 
@@ -65,66 +76,20 @@ def check(command: c.Command, actor: Actor, machine: ClusterStateMachine) -> Non
         extra_check(command, actor, machine)
 
 
-def check_new_name(command: c.Command, machine: ClusterStateMachine) -> None:
-    """Check the name of a file that does not exist yet. The leader does this before it proposes, so
-    that a command that apply would refuse does not enter the log."""
+def check_proposal(command: c.Command, actor: Actor, machine: ClusterStateMachine) -> None:
+    """What only the leader checks, before it proposes. A bad name must not enter the log, and files
+    are private also while older nodes apply it."""
     if isinstance(command, _PUTS) and machine.namespace.find(command.name) is None:
         check_file_name(command.name, system=True)
+    for name in files_read(command, machine):
+        check_read(name, actor, machine)
 
 
-def may_read(name: str, actor: Actor, machine: ClusterStateMachine) -> bool:
-    """Whether `actor` may read that file. Everybody may read all files, but users may not read the
-    files of others' jobs, only admins those about accuracy, and only owners private ones."""
-    if is_private(name) and machine.roster.machine_version >= PRIVATE_SINCE:
-        return _may_read_private(name, actor, machine)
-    if name.startswith(ACCURACY) and machine.roster.machine_version >= 6:
-        return actor.may(Role.ADMIN)
-    if name.startswith(SCHEDULES) and machine.roster.machine_version >= 7:
-        return actor.may(Role.ADMIN)
-    if (job := machine.ledger.find(job_of(name) or "")) is not None and job.dataset is not None:
-        return actor.may(Role.ADMIN)  # its plan lists a location
-    if actor.role is not Role.USER or job_of(name) is None:
-        return True
-    current = machine.namespace.find(name)
-    if current is None and job is not None and job.input_dropped:
-        return job.client == actor.name  # the hashes remain
-    return current is None or current.owner == actor.name
-
-
-def _may_read_private(name: str, actor: Actor, machine: ClusterStateMachine) -> bool:
-    """Until a version has the file, it is only its uploader's: another user may take the name."""
-    current = machine.namespace.find(name)
-    if current is None or current.owner == actor.name or actor.may(Role.ADMIN):
-        return True
-    return _owns_model(model_of(name) or "", actor, machine) and not machine.is_orphan(name)
-
-
-def may_read_block(block: BlockId, actor: Actor, machine: ClusterStateMachine) -> bool:
-    """Whether something that this user or reader may read refers to the block."""
-    references = machine.references
-    if references.is_readable_by(block, actor.name):
-        return True
-    private = references.private_references(block)
-    if actor.role is Role.READER and references.count(block) > sum(private.values()):
-        return True
-    return any(_owns_model(one.model, actor, machine) if one.model else one.user == actor.name for one in private)
-
-
-def _owns_model(model: str, actor: Actor, machine: ClusterStateMachine) -> bool:
-    record = machine.registry.find(model)
-    return record is not None and machine.shares.allows(actor, MODEL, model, record.owner)
-
-
-def check_read(name: str, actor: Actor, machine: ClusterStateMachine) -> None:
-    """Raises PermissionDenied unless `may_read`."""
-    if not may_read(name, actor, machine):
-        if is_private(name):
-            raise PermissionDenied(f"only the owners of {model_of(name)} and admins may read {name[:200]}: ask one")
-        if name.startswith(ACCURACY):
-            raise PermissionDenied(f"only admins may read {name[:200]}; for a model's accuracy, see `idunno models`")
-        if name.startswith(SCHEDULES):
-            raise PermissionDenied(f"only admins may read {name[:200]}; see `idunno schedule ls`")
-        raise PermissionDenied(f"{name[:200]} belongs to another user's job; to see your own jobs: `idunno jobs`")
+def _check_reads(command: c.Deploy | c.SubmitJob, actor: Actor, machine: ClusterStateMachine) -> None:
+    is_readable = may_read if machine.roster.machine_version >= PREFIXES_SINCE else was_readable
+    for name in files_read(command, machine):
+        if not is_readable(name, actor, machine):
+            raise unreadable(name, actor, machine)
 
 
 def present_actor(roster: Roster, owner: str) -> Actor:
@@ -137,19 +102,10 @@ def present_actor(roster: Roster, owner: str) -> Actor:
     return Actor(owner, Role.ADMIN if owner.endswith("@local") else Role.ANYONE)
 
 
-def owns(machine: ClusterStateMachine, actor: Actor, name: str) -> bool:
-    """Whether `actor` has the owner's rights to the model of this name, or else the application.
-    `app:NAME` is always the application."""
-    application = application_named(name, machine.registry, machine.applications)
-    kind, name = (APPLICATION, application) if application else (MODEL, name)
-    owner = owner_of(machine, kind, name)
-    return machine.shares.allows(actor, kind, name, owner) if owner else _may_ignore_owner(actor)
-
-
 def owned_since(machine: ClusterStateMachine, actor: Actor) -> dict[str, float]:
     """The models whose callers a user may see, each with the Unix time of its oldest kept version.
-    Earlier requests to that name may have been to a former owner's model. Other roles see all
-    callers."""
+    Earlier requests to that name may have been to a former owner's model. Empty for other
+    roles."""
     if actor.role is not Role.USER:
         return {}
     models = (one.model for one in machine.registry.each() if owns(machine, actor, one.model))
@@ -188,6 +144,14 @@ def _check_same_node(command: c.UpdateNode, actor: Actor, machine: ClusterStateM
         raise PermissionDenied(
             f"node {machine.roster.name(command.node)} may only be described by itself, not by {_actor_name(actor)}"
         )
+
+
+def _check_key(command: c.AddKey, actor: Actor, machine: ClusterStateMachine) -> None:
+    machine.roster.check_key_maker(command.key, actor)
+
+
+def _check_revoker(command: c.RevokeToken, actor: Actor, machine: ClusterStateMachine) -> None:
+    machine.roster.check_revoker(command.token, actor)
 
 
 def _check_put(command: c.BeginPut | c.PutSmall, actor: Actor, machine: ClusterStateMachine) -> None:
@@ -292,8 +256,8 @@ def _check_model(
         _check_shared(MODEL, command.model, actor, machine, instead)
     elif isinstance(command, c.Deploy | SetConfig):
         _check_new_name(command.model, creator(machine, command, actor), machine)
-    for file in command.files if isinstance(command, c.Deploy) else ():
-        check_read(file.name, actor, machine)
+    if isinstance(command, c.Deploy):
+        _check_reads(command, actor, machine)
     _check_no_servers(command.model, actor, machine)
     if isinstance(command, c.Deploy) and command.runtime == UPSTREAM and machine.roster.machine_version >= 6:
         _check_addresses(command, actor, machine)
@@ -390,7 +354,7 @@ def _check_new_name(name: str, actor: Actor, machine: ClusterStateMachine) -> No
 
 
 def _check_submit(command: c.SubmitJob, actor: Actor, machine: ClusterStateMachine) -> None:
-    check_read(command.input_name, actor, machine)
+    _check_reads(command, actor, machine)
     _check_own_input(command, actor, machine)
 
 
@@ -428,8 +392,8 @@ RULES: Final[dict[type[Any], tuple[Role, Check | None]]] = {
     c.RevokeUser: (Role.ADMIN, None),
     c.GrantPorts: (Role.ADMIN, None),
     c.AddToken: (Role.ADMIN, None),
-    c.RevokeToken: (Role.ADMIN, None),
-    c.AddKey: (Role.ADMIN, None),
+    c.RevokeToken: (Role.USER, _check_revoker),
+    c.AddKey: (Role.USER, _check_key),
     c.BeginPut: (Role.USER, _check_put),
     c.CommitPut: (Role.USER, _check_end_put),
     c.AbortPut: (Role.USER, _check_end_put),

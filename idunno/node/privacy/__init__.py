@@ -1,0 +1,1 @@
+"""What users and readers get from each remote call (decision 122)."""
