@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from idunno.base.text import some_of
 from idunno.cli.common import owners, render
 from idunno.cli.common.deployed import show_deployed
 from idunno.cli.common.options import (
@@ -22,9 +21,8 @@ from idunno.cli.common.options import (
     group,
     repeated,
     settings,
-    yes_to_losses,
 )
-from idunno.cli.common.running import agree, can_ask, ending_work, note, protect_inputs, result, usage, work
+from idunno.cli.common.running import confirm, ending_work, note, protect_inputs, result, usage, work
 from idunno.features.canary.cli import NO_RULE, check_rule
 
 if TYPE_CHECKING:
@@ -188,20 +186,20 @@ def app_rm(name: str) -> None:
     help="Do not promote it now: let the cluster promote or roll it back. RULE says how much worse it may be, such as "
     "errors=1%,latency=50%,accuracy=2%,time=10m; none removes the rule.",
 )
-@yes_to_losses
+@click.option("--yes", is_flag=True, help="Confirm a version that fails recent rows, or whose vectors do not match.")
 def promote(name: str, canary: int | None, rule: str | None, yes: bool) -> None:
     """Make the canary or shadow version of the model NAME the serving version. `idunno rollback
     NAME` aborts the rollout instead."""
     began = time.monotonic()
     if rule is not None:
         given = None if rule == NO_RULE else rule
-        work(lambda cluster: cluster.set_rule(name, given))
+        work(lambda cluster: cluster.set_rule(name, given, yes=yes))
         line = f"the rollout of {name} has " + (f"the rule {rule}: see `idunno models {name}`" if given else "no rule")
         if not canary:
             result({"model": name, "rule": given}, line)
             return
         note(line)
-    info = ending_work(lambda cluster: cluster.promote(name, canary or 100), yes=yes)
+    info = ending_work(lambda cluster: cluster.promote(name, canary or 100, yes=yes), yes=yes)
     if canary:
         note(f"version {info.version} is a canary with {canary} % of the requests")
     show_deployed(info, began)
@@ -210,7 +208,7 @@ def promote(name: str, canary: int | None, rule: str | None, yes: bool) -> None:
 @command("apply", section=Section.MODELS, brief="apply a TOML file", example="idunno apply cluster.toml")
 @click.argument("file", type=LOCAL)
 @click.option("--prune", is_flag=True, help="Also remove what you own and FILE does not name.")
-@click.option("--yes", is_flag=True, help="Do not ask before pruning, discarding files, or taking over a model.")
+@click.option("--yes", is_flag=True, help="Confirm pruning, and all that `deploy --yes` confirms.")
 @click.option("--dry-run", is_flag=True, help="Only print the changes.")
 @owners.KEEP_OWNER
 def apply(file: str, prune: bool, yes: bool, dry_run: bool, keep_owner: bool) -> None:
@@ -231,19 +229,12 @@ def apply(file: str, prune: bool, yes: bool, dry_run: bool, keep_owner: bool) ->
         for one in changes:
             say(render.printable(f"{SIGNS[one.action]} {one.kind} {one.name}{one.what and f': {one.what}'}"))
         removed = sum(one.action == "remove" for one in changes)
-        if removed and not yes and not dry_run:
-            if not can_ask():
-                raise usage(f"--prune would remove {removed}, and there is no terminal to confirm: add --yes")
-            agree(f"Permanently remove {removed}?")
-        if taken := [one.name for one in changes if one.taken_from]:
-            note("--keep-owner leaves other users' models to them")
-            if can_ask() and not yes and not dry_run:
-                agree(f"Become the owner of {some_of(taken)}?")
+        confirm(f"permanently remove the {removed} marked with -", yes=yes or dry_run or not removed)
         return True
 
     changes = ending_work(
         lambda cluster: cluster.apply(
-            file, prune=prune, dry_run=dry_run, keep_owner=keep_owner, agreed=agreed, told=told
+            file, prune=prune, dry_run=dry_run, keep_owner=keep_owner, yes=yes, agreed=agreed, told=told
         ),
         yes=yes,
         offers_volume=False,

@@ -14,7 +14,7 @@ from idunno.base.malloc import give_back_large_blocks
 from idunno.base.os_errors import naming
 from idunno.cli.common import render
 from idunno.cli.common.options import FILE, LOCAL, NODE, PREFIX, Count, Moment, Section, as_name, command, settings
-from idunno.cli.common.running import agree, can_ask, note, protect_inputs, result, seconds_since, usage, work
+from idunno.cli.common.running import confirm, note, protect_inputs, result, seconds_since, usage, work
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -344,7 +344,7 @@ def store(node: str | None) -> None:
 
 @command("delete", section=Section.FILES, brief="move to the trash", example="idunno delete photos/1.jpg")
 @click.argument("name", type=FILE)
-@click.option("--yes", is_flag=True, help=f"Do not ask before deleting more than {ASK_FILES:,} files.")
+@click.option("--yes", is_flag=True, help=f"Confirm deleting more than {ASK_FILES:,} files.")
 def delete(name: str, yes: bool) -> None:
     """Delete all versions of the file NAME. NAME/ deletes every file below it.
 
@@ -353,7 +353,7 @@ def delete(name: str, yes: bool) -> None:
     This does not delete a model or a job: use `idunno undeploy` or `idunno forget`.
     """
     if name.endswith("/"):
-        _delete_folder(name, asks=not yes and can_ask())
+        _delete_folder(name, yes=yes)
         return
 
     async def body(cluster: Cluster) -> DeleteResponse:
@@ -369,9 +369,9 @@ def delete(name: str, yes: bool) -> None:
     result(response, f"{deleted}, {IN_TRASH}")
 
 
-def _delete_folder(name: str, *, asks: bool) -> None:
-    if asks and (files := len(work(lambda cluster: cluster.ls(name)))) > ASK_FILES:
-        agree(f"Delete {files:,} files below {name}?")
+def _delete_folder(name: str, *, yes: bool) -> None:
+    if not yes and (files := len(work(lambda cluster: cluster.ls(name)))) > ASK_FILES:
+        confirm(f"delete {files:,} files below {name}", yes=False)
 
     async def body(cluster: Cluster) -> FolderDeleted:
         with render.bar(name) as progress:

@@ -20,7 +20,7 @@ from idunno.base.times import age_text
 from idunno.cli.common import render
 from idunno.cli.common.job_summary import job_result, keeps_running, retain_option, show_submitted
 from idunno.cli.common.options import BATCH, JOB, LOCAL, MODEL, Age, Section, command, settings, stated
-from idunno.cli.common.running import agree, can_ask, note, result, seconds_since, usage, work
+from idunno.cli.common.running import confirm, note, result, seconds_since, usage, work
 from idunno.cli.common.table_options import (
     STREAM,
     Output,
@@ -384,7 +384,7 @@ def cancel(job: str) -> None:
 @click.option("--older-than", type=Age(), metavar="TIME", help="Your jobs that ended more than TIME ago, e.g. 7d.")
 @click.option("--all", "everybody", is_flag=True, help="With --older-than: the jobs of all users. For admins.")
 @click.option("--dry-run", is_flag=True, help="With --older-than: only show how much would be removed.")
-@click.option("--yes", is_flag=True, help="With --all: do not ask.")
+@click.option("--yes", is_flag=True, help="With --all: confirm it.")
 def forget(job: str | None, older_than: float | None, everybody: bool, dry_run: bool, yes: bool) -> None:
     """Remove the finished JOB and its outputs, or all your old jobs. The output folder of a
     dataset job stays."""
@@ -402,9 +402,7 @@ def _forget_old(age_s: float, *, everybody: bool, dry_run: bool, yes: bool) -> N
     if everybody and not dry_run and not yes:
         old = work(lambda cluster: cluster.forget_older_than(age_s, all=True, dry_run=True))
         what = f"{render.counted(old.jobs, 'job')} of all users, with {render.size(old.stored_bytes)}"
-        if not can_ask():
-            raise usage(f"this would remove {what}, and there is no terminal to confirm: add --yes")
-        agree(f"Permanently remove {what}?")
+        confirm(f"permanently remove {what}", yes=not old.jobs)
     gone = work(lambda cluster: cluster.forget_older_than(age_s, all=everybody, dry_run=dry_run))
     count = f"{render.counted(gone.jobs, 'job')} of {'all users' if everybody else 'yours'}"
     size = render.size(gone.stored_bytes)

@@ -18,7 +18,7 @@ from idunno.base.text import document_text
 from idunno.cli.common import render, running
 from idunno.cli.common.options import LOCAL, TEXT, Count, Section, command, group, repeated, settings, stated, together
 from idunno.cli.common.places import dir_option, full_path, home_directory, named_cluster
-from idunno.cli.common.running import agree, can_ask, note, result, usage
+from idunno.cli.common.running import can_ask, confirm, note, result, usage
 from idunno.features.dashboard import cli as dashboard
 
 new_directory_option: Final = dir_option("The node's directory, which is created.", required=True)
@@ -201,7 +201,7 @@ def up(
 @command("down", section=Section.CLUSTER, brief="stop a local cluster", example="idunno down")
 @dir_option("The cluster's directory. [default: WHERE]")
 @click.option("--purge", is_flag=True, help="Delete DIR afterwards, with all data of the cluster.")
-@click.option("--yes", is_flag=True, help="Do not ask before deleting, or before discarding apps' files.")
+@click.option("--yes", is_flag=True, help="Confirm --purge, and do not offer apps a volume.")
 def down(directory: str | None, purge: bool, yes: bool) -> None:
     """Stop the cluster of this machine. Its data stays, and `idunno up` starts it again."""
     from idunno.features.discarded.cli import before_down
@@ -209,7 +209,7 @@ def down(directory: str | None, purge: bool, yes: bool) -> None:
     from idunno.node.directory.holder import ELSEWHERE
 
     where = local_directory(directory)
-    what = _purged(where, named=directory is not None, yes=yes) if purge else ""
+    what = _purged(where, yes=yes) if purge else ""
     if not purge:
         before_down(where, yes=yes)
     response = up_and_down.down(where, purge)
@@ -226,7 +226,7 @@ def _warn_of_kills(response: dict[str, Any]) -> None:
         note(f"warning: {line}")
 
 
-def _purged(where: Path, *, named: bool, yes: bool) -> str:
+def _purged(where: Path, *, yes: bool) -> str:
     """Ask the user to agree to a purge. Returns what it deletes. Raises InvalidArgument, Exit."""
     from idunno.node.admin.purge import content
 
@@ -235,15 +235,7 @@ def _purged(where: Path, *, named: bool, yes: bool) -> str:
     counts += [render.counted(found.files, "file")] if found.files is not None else []
     what = f"{', '.join(counts)}, {'' if found.whole else 'more than '}{render.size(found.bytes)}"
     what += f", and {render.size(found.log_bytes)} that the replicated log holds or reserves" if found.log_bytes else ""
-    if yes:
-        return what
-    if can_ask():
-        agree(f"Delete the cluster in {where} with all its data ({what})?")
-    elif not named:
-        raise InvalidArgument(
-            f"there is no terminal to ask whether to delete the cluster in {where} ({what}): to "
-            f"delete it, run `idunno down --purge --dir {shlex.quote(str(where))}`"
-        )
+    confirm(f"delete the cluster in {where} with all its data ({what})", yes=yes, refusal=InvalidArgument)
     return what
 
 

@@ -14,7 +14,7 @@ from idunno.base.text import some_of
 from idunno.cli.common import attention, render
 from idunno.cli.common.options import FOR_ONE, NODE, Section, Until, command, settings
 from idunno.cli.common.places import full_path, lost_own_address, named_cluster
-from idunno.cli.common.running import agree, can_ask, ending_work, note, result, usage, work
+from idunno.cli.common.running import confirm, ending_work, note, result, usage, work
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -28,9 +28,6 @@ SETTLE_S = 6.0
 REFUSED_S = 1.0
 """If the user lacks the permission, or names a node that does not exist, the refusal comes within
 this time. No other message is shown before that."""
-REPORTED_S = 30.0
-"""The timeout for all nodes to report their blocks to a new scheduler. It takes a second, unless a
-disk hangs."""
 
 
 @command("members", section=Section.CLUSTER, brief="nodes and their states", example="idunno members")
@@ -238,7 +235,7 @@ def _status_page(response: StatusResponse) -> None:
 
 @command("leave", section=Section.CLUSTER, brief="decommission a node", example="idunno leave n3")
 @click.argument("name", type=NODE, metavar="[NODE]", required=False)
-@click.option("--yes", is_flag=True, help="Do not ask before changing an app's paths, or discarding its files.")
+@click.option("--yes", is_flag=True, help="Confirm changing an app's paths, or deleting its files outside a volume.")
 def leave(name: str | None, *, yes: bool) -> None:
     """Decommission NODE (default: the node whose directory is given with --cluster). Its copies are
     moved to other nodes first."""
@@ -250,12 +247,11 @@ def leave(name: str | None, *, yes: bool) -> None:
     async def body(cluster: Cluster) -> GoneNode:
         import asyncio
 
-        from idunno.features.discarded.client.endings import before_nodes_end
+        from idunno.client.admin.departures import confirm_leaving
 
         going = name if name is not None else (await cluster.status()).node
-        await before_nodes_end(cluster, note, leaving=going)  # it may add a volume, which moves too
-        await _confirm_moves(cluster, going, yes=yes)
-        leaving = asyncio.create_task(cluster.leave(going))
+        await confirm_leaving(cluster, going, await cluster.members(), yes=yes)
+        leaving = asyncio.create_task(cluster.leave(going, yes=True))
         await asyncio.wait([leaving], timeout=REFUSED_S)
         if not leaving.done():
             note(f"{going} is leaving: first its copies are moved, then its vote; `idunno repair` shows the progress")
@@ -265,69 +261,23 @@ def leave(name: str | None, *, yes: bool) -> None:
     result(response, f"{response.name} has left: {response.text}")
 
 
-async def _confirm_moves(cluster: Cluster, name: str, *, yes: bool) -> None:
-    """A script only gets the warnings."""
-    from idunno.features.volumes.client.path_changes import warn_of_paths
-
-    names = {member.name for member in await cluster.members() if name in (member.name, member.id)}
-    warned = [await warn_of_paths(cluster, one.model) for one in await cluster.volumes() if one.node in names]
-    if any(warned) and can_ask() and not yes:
-        agree(f"Let {name} leave?")
-
-
-async def _check_files(cluster: Cluster, name: str) -> None:
-    """Raises Conflict if a node that is down may have the last copy of a file."""
-    import asyncio
-
-    loop = asyncio.get_running_loop()
-    end_s = loop.time() + REPORTED_S
-    while (found := await cluster.repair()).recovering:  # until then the scheduler reports nothing as lost
-        if loop.time() >= end_s:
-            raise Conflict(
-                f"not all nodes have reported their blocks to the scheduler yet, and {name} may "
-                "have the last copy of a file: see `idunno status`, or give up such files with "
-                "--give-up-files"
-            )
-        await asyncio.sleep(0.5)
-    if files := found.lost_files:
-        raise Conflict(
-            f"no present node has all blocks of {render.counted(len(files), 'file')} (the first "
-            f"is {render.printable(files[0])}), and {name} may have them: start it once more, or "
-            "give up the files with --give-up-files; see `idunno repair`"
-        )
-
-
-async def _confirm_volumes(cluster: Cluster, name: str) -> None:
-    """A script gets the warning with the result."""
-    if not can_ask():
-        return
-    names = {member.name for member in await cluster.members() if name in (member.name, member.id)}
-    held = [volume for volume in await cluster.volumes() if volume.node in names and volume.state == "away"]
-    for volume in held:
-        lost = f"all writes since {volume.copies[0].time}" if volume.copies else "all its files, since it has no copy"
-        note(f"warning: {volume.node} holds the volume of {volume.model}, which would lose {lost}")
-    if held:
-        agree(f"Remove {name}?")
-
-
 @command("remove", section=Section.CLUSTER, brief="remove a dead node", example="idunno remove n3")
 @click.argument("name", type=NODE, metavar="NODE")
-@click.option("--give-up-files", is_flag=True, help="Remove it even if some files lose their last copy.")
-def remove(name: str, *, give_up_files: bool) -> None:
+@click.option(
+    "--yes",
+    "--give-up-files",
+    "yes",
+    is_flag=True,
+    help="Confirm losing the last copy of a file, or writes to a volume.",
+)
+def remove(name: str, *, yes: bool) -> None:
     """Remove NODE, which is down and will not come back, from the cluster. Its certificate no
     longer works.
 
     This is not for a running node, a model or a file: use `idunno leave`, `idunno undeploy` or
     `idunno delete`.
     """
-
-    async def body(cluster: Cluster) -> GoneNode:
-        if not give_up_files:
-            await _check_files(cluster, name)
-            await _confirm_volumes(cluster, name)
-        return await cluster.remove(name)
-
-    response = work(body)
+    response = work(lambda cluster: cluster.remove(name, yes=yes))
     result(response, f"{response.name} was removed: {response.text}")
 
 
@@ -412,13 +362,10 @@ def upgrade(*, check: bool) -> None:
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def clock(*, fix: bool, yes: bool) -> None:
     """Show the cluster's time, and which nodes' clocks are wrong."""
-    if fix and not yes and not can_ask():
-        raise usage("there is no terminal to confirm: check with `idunno clock`, then give --fix --yes")
     response = work(lambda cluster: cluster.clock(fix=fix and yes))
     if fix and not yes and response.ahead_s > 1:
         note(f"the cluster's time is {response.time}, but the nodes' clocks show {response.clocks}")
-        note("everything made after that will count as made at that time, and this cannot be undone")
-        agree("are these clocks right?")
+        confirm("set it back for good, and all that was made later would count as made at that time", yes=False)
         response = work(lambda cluster: cluster.clock(fix=True))
 
     def show() -> None:

@@ -12,7 +12,7 @@ from idunno.cli.commands.deploy import deploy
 from idunno.cli.common import attention, render
 from idunno.cli.common.deployed import show_deployed
 from idunno.cli.common.options import ANY, BATCH, MODEL, Count, Section, command, yes_to_losses
-from idunno.cli.common.running import agree, can_ask, ending_work, note, result, usage, work
+from idunno.cli.common.running import confirm, ending_work, note, result, usage, work
 from idunno.features.life_cycle import cli as life_cycle
 
 if TYPE_CHECKING:
@@ -87,17 +87,17 @@ def start(name: str | None) -> None:
 )
 @click.option("--delete-volume", is_flag=True, help="Also delete its volume, with all files and copies.")
 @click.option("--dry-run", is_flag=True, help="Only show what would be deleted, and what would break.")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--yes", is_flag=True, help="Confirm it. A script needs this.")
 def undeploy(name: str, if_unused: bool, delete_volume: bool, dry_run: bool, yes: bool) -> None:
     """Stop serving the model NAME, and delete all its versions, its settings, its accuracy and its
     drift references. They do not go to the trash.
 
-    Applications, streams, schedules and links that call it break. On a terminal, this asks first.
-    In a script, or with --yes, a model with a volume needs --delete-volume.
+    Applications, streams, schedules and links that call it break. A terminal is asked first, and
+    a script needs --yes. With --yes, a model with a volume needs --delete-volume.
     """
     from idunno.client.deploy.removals import VOLUME, deleted_in_words, has_only_settings, users_in_words
 
-    if dry_run or (can_ask() and not yes):
+    if dry_run or not yes:
         planned = work(lambda cluster: cluster.undeploy(name, if_unused=if_unused, dry_run=True))
         lines = f"this would permanently delete from {name}: {deleted_in_words(planned)}"
         lines += f"\nit would break {users}" if (users := users_in_words(planned)) else ""
@@ -112,7 +112,7 @@ def undeploy(name: str, if_unused: bool, delete_volume: bool, dry_run: bool, yes
         delete_volume = VOLUME in planned.also_deleted
         if delete_volume:
             note(f"`idunno volume get {name} FOLDER` saves the files of its volume")
-        agree(f"Undeploy {name}, and delete its volume?" if delete_volume else f"Undeploy {name}?")
+        confirm(f"undeploy {name}" + ", and delete its volume (--delete-volume)" * delete_volume, yes=False)
         if_unused = not users  # the user has not agreed to break what began to use it meanwhile
     removal = work(lambda cluster: cluster.undeploy(name, if_unused=if_unused, delete_volume=delete_volume, told=note))
     result(removal, f"{name} undeployed")

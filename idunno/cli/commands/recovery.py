@@ -21,7 +21,7 @@ from idunno.cli.commands.tokens_and_users import key_command
 from idunno.cli.common import render
 from idunno.cli.common.options import LOCAL, TEXT, Section, command, settings
 from idunno.cli.common.places import dir_option, full_path, home_directory, named_cluster
-from idunno.cli.common.running import can_ask, decline, note, protect_inputs, result, usage, work
+from idunno.cli.common.running import confirm, note, protect_inputs, result, usage, work
 
 if TYPE_CHECKING:
     from idunno.node.admin.recover import Report
@@ -84,15 +84,11 @@ def recover(
                     f"whoever logs in first as {some_of(free, SHOWN_MAX)} gets all that the name owns, "
                     "and its secrets are deleted; --reserve-names keeps these names for their users"
                 )
-        if dry_run or yes:
-            return not dry_run
-        if not can_ask():
-            raise InvalidArgument("there is no terminal to confirm: check with --dry-run, then give --yes")
-        return click.confirm(f"make a new cluster of {render.counted(len(report.survivors), 'node')}?", err=True)
+        action = f"make a new cluster of {render.counted(len(report.survivors), 'node')}"
+        confirm(action, yes=yes or dry_run, refusal=InvalidArgument)
+        return not dry_run
 
     response = make(paths, agree, again=again, reserve_names=reserve_names)
-    if not response["recovered"] and not dry_run:
-        decline()
     result(response, lambda: _done(response))
 
 
@@ -185,33 +181,34 @@ def _missing_access(response: dict[str, Any]) -> None:
     "snapshot", section=Section.CLUSTER, brief="back up the cluster", example="idunno snapshot s3://backups/idunno"
 )
 @click.argument("file", type=LOCAL, metavar="TARGET")
-@click.option("--with-files", is_flag=True, help="TARGET is a folder, and gets the contents of all files too.")
+@click.option(
+    "--metadata-only", is_flag=True, help="TARGET is one file, without the contents of files, models and volumes."
+)
 @click.option("--with-keys", is_flag=True, help="Include the cluster's keys, encrypted with a passphrase.")
 @passphrase_option
-def snapshot(file: str, with_files: bool, with_keys: bool, passphrase_file: str | None) -> None:
-    """Back up the cluster to TARGET.
+def snapshot(file: str, metadata_only: bool, with_keys: bool, passphrase_file: str | None) -> None:
+    """Back up all files, models, volumes and jobs to TARGET: a folder, or s3://BUCKET/PREFIX.
 
-    A file gets the metadata: file names, versions, models, jobs, and the contents of small files.
-    s3://BUCKET/PREFIX gets the contents of all files too; a later backup copies only what is new.
+    A later backup to the same TARGET copies only what is new.
     """
     _check_output(file, passphrase_file)
-    passphrase = _passphrase(with_keys, passphrase_file, confirm=True)
+    passphrase = _passphrase(with_keys, passphrase_file, twice=True)
     with render.bar("backup", in_bytes=True) as bar:
         response = work(
-            lambda cluster: cluster.snapshot(file, passphrase=passphrase, with_files=with_files, progress=bar)
+            lambda cluster: cluster.snapshot(file, passphrase=passphrase, metadata_only=metadata_only, progress=bar)
         )
 
     def show() -> None:
-        held = f"{response.size:,} bytes"
-        if response.blocks:
-            held = f"{render.size(response.block_bytes)} of contents ({render.size(response.copied_bytes)} new)"
-        click.echo(
-            f"{render.counted(response.files, 'file')} as of entry {response.index}, {held} in {response.location}"
-        )
+        files = f"{render.counted(response.files, 'file')} as of entry {response.index}"
+        if metadata_only:
+            click.echo(f"only the metadata of {files}, {response.size:,} bytes in {response.location}")
+        else:
+            whole, new = (render.size(response.size + size) for size in (response.block_bytes, response.copied_bytes))
+            click.echo(f"{files}, {whole} with their contents ({new} new) in {response.location}")
         if response.smalls_missing:
             note(f"{response.smalls_missing} contents of small files are on no node; see `idunno repair`")
         if not with_keys:
-            note("logins and HTTP keys are left out, and must be created again after a restore; --with-keys keeps them")
+            note("logins, HTTP keys and secrets must be created again after a restore; --with-keys keeps them")
 
     result(response, show)
 
@@ -226,7 +223,7 @@ def _check_output(file: str, passphrase_file: str | None = None) -> None:
     "restore",
     section=Section.CLUSTER,
     brief="restore a backup",
-    example="idunno restore monday.backup --dir /var/lib/idunno --listen 192.168.1.10:7400",
+    example="idunno restore /mnt/backups --dir /var/lib/idunno --listen 192.168.1.10:7400",
 )
 @click.argument("file", type=LOCAL, metavar="BACKUP")
 @dir_option("The directory of a stopped node; may be repeated. [default: WHERE]", "directories", multiple=True)
@@ -252,7 +249,7 @@ def restore(
     """Restore BACKUP into a cluster that is stopped and empty, or into a new one.
 
     BACKUP is s3://BUCKET/PREFIX or a folder, for the newest backup there, or one of its
-    snapshots/NAME. If it is a file with only the metadata, nodes that join with
+    snapshots/NAME. If it is a file of `snapshot --metadata-only`, nodes that join with
     `idunno join --adopt` supply the blocks.
 
     This is not for one file, model or volume: use `idunno trash restore`, `idunno rollback` or
@@ -267,7 +264,7 @@ def restore(
     paths = [full_path(directory) for directory in directories] or ([] if listen else _all_nodes())
     if listen is not None and len(paths) != 1:
         raise usage("--listen makes one new node: give its directory with --dir")
-    passphrase = _passphrase(with_keys, passphrase_file, confirm=False)
+    passphrase = _passphrase(with_keys, passphrase_file, twice=False)
     new = None if listen is None else NodeConfig(name=name or default_name(listen), listen=listen)
     with _opened(file, allow_missing) as (path, blocks):
         response = make(path, paths, new=new, passphrase=passphrase, blocks=blocks)
@@ -311,7 +308,7 @@ def _all_nodes() -> list[Path]:
     return [path] if (path / "node.toml").exists() else existing_nodes(path) or [path]
 
 
-def _passphrase(with_keys: bool, file: str | None, *, confirm: bool) -> str | None:
+def _passphrase(with_keys: bool, file: str | None, *, twice: bool) -> str | None:
     if not with_keys:
         if file is not None:
             raise usage("--passphrase-file goes with --with-keys")
@@ -327,7 +324,7 @@ def _passphrase(with_keys: bool, file: str | None, *, confirm: bool) -> str | No
         return os.environ["IDUNNO_PASSPHRASE"]
     if not sys.stdin.isatty():
         raise usage("there is no terminal to ask for the passphrase: give --passphrase-file or $IDUNNO_PASSPHRASE")
-    return str(click.prompt("passphrase", hide_input=True, confirmation_prompt=confirm, err=True))
+    return str(click.prompt("passphrase", hide_input=True, confirmation_prompt=twice, err=True))
 
 
 def _restored(response: dict[str, Any]) -> None:

@@ -9,7 +9,7 @@ import click
 from idunno.base.errors import WHEN_FULL, Conflict, NotFound
 from idunno.cli.common import render
 from idunno.cli.common.options import ANY, NODE, PREFIX, Count, Duration, Section, command, group
-from idunno.cli.common.running import can_ask, note, result, usage, work
+from idunno.cli.common.running import confirm, note, result, usage, work
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -113,19 +113,18 @@ def _restore_folder(name: str) -> None:
 
 @trash.command("empty", example="idunno trash empty logs/")
 @click.argument("prefix", type=PREFIX, required=False)
-def trash_empty(prefix: str | None) -> None:
+@click.option("--yes", is_flag=True, help="Confirm a PREFIX that also matches names beside the folder or file PREFIX.")
+def trash_empty(prefix: str | None, yes: bool) -> None:
     """Permanently delete your files in the trash: those whose names begin with PREFIX, or all."""
     if prefix == "":  # an empty prefix would empty all of the trash
         raise usage("PREFIX is empty; is a variable unset? To empty all of your trash leave it out")
-    if prefix and not prefix.endswith("/") and can_ask():
+    if prefix and not prefix.endswith("/") and not yes:
         rows = work(lambda cluster: cluster.trash(prefix))
         # The user has most likely forgotten the / after the name of a folder.
         if beside := [row.name for row in rows if row.name != prefix and not row.name.startswith(f"{prefix}/")]:
             more = f" and {len(beside) - 1} more" if len(beside) > 1 else ""
             example = render.printable(beside[0])
-            click.confirm(
-                f"{example}{more} would be deleted, too: empty all that begins with {prefix}?", abort=True, err=True
-            )
+            confirm(f"also delete {example}{more}, unlike the prefix {prefix}/", yes=False)
     response = work(lambda cluster: cluster.empty_trash(prefix or ""))
     document = {"versions": response.versions, "size": response.size}
     gone = render.counted(response.versions, "version")

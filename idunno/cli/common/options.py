@@ -392,4 +392,4 @@ def group[F: Callable[..., Any]](name: str, *, example: str, **attributes: Any) 
     return click.group(name, cls=Group, example=example, **attributes)
 
 
-yes_to_losses = click.option("--yes", is_flag=True, help="Do not ask before discarding files outside a volume.")
+yes_to_losses = click.option("--yes", is_flag=True, help="Do not offer a volume for the files outside one.")

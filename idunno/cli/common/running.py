@@ -18,7 +18,7 @@ import time
 import warnings
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -234,7 +234,7 @@ def protect_inputs(output: Path | int, inputs: Iterable[Path] = ()) -> None:
 
 
 def can_ask() -> bool:
-    """Whether a user can see a prompt and reply. With --json, a program reads the output."""
+    """Whether a user can see an offer and reply. With --json, a program reads the output."""
     return not settings().json and sys.stdin.isatty() and sys.stderr.isatty()
 
 
@@ -252,14 +252,12 @@ def confirm(action: str, *, yes: bool, refusal: Callable[[str], Exception] = usa
         raise refusal(f"this would {action}: confirm it with --yes")
     with interruptible():
         if not click.confirm(render.printable(f"This would {action}. Continue?"), err=True):
-            decline()
+            note("nothing was changed")
+            raise click.exceptions.Exit(FAILED)
 
 
 def agree(prompt: str) -> None:
-    """Ask the user. Raises Exit if the user declines."""
-    with interruptible():
-        if not click.confirm(prompt, err=True):
-            decline()
+    confirm(prompt, yes=False)
 
 
 @contextlib.contextmanager
@@ -275,31 +273,20 @@ def interruptible() -> Iterator[None]:
 
 
 class LossPrompt:
-    """The prompt before a command discards an app's files, as in client/connection/base.py. One
-    that would undo a new path of the volume must not offer that."""
+    """The offer of a volume before a command ends an app's process, as in client/connection/base.py.
+    Its node keeps the files for a time anyway, so nothing needs a confirmation."""
 
-    def __init__(self, cluster: Cluster, *, yes: bool, offers_volume: bool = True) -> None:
-        self._cluster, self.may_offer, self._offers_volume = cluster, can_ask() and not yes, offers_volume
+    def __init__(self, cluster: Cluster, *, yes: bool) -> None:
+        self._cluster, self.may_offer = cluster, can_ask() and not yes
         self.asked: set[str] = set()
 
     def ask(self, model: str, paths: Sequence[str]) -> bool:
-        """Raises Exit if the user declines."""
         self.asked.add(model)
-        prompt = f"Go on without these files of {model}?"
-        if not self.may_offer:
+        if not (paths and self.may_offer):
             return False
-        if not (paths and self._offers_volume):
-            agree(prompt)
-            return False
-        note(f"answer v to keep them: that first gives it a volume with {', '.join(paths)}, which takes them over")
-        answers = click.Choice(["y", "yes", "n", "no", "v"], case_sensitive=False)
+        offer = f"First give {model} a volume with {', '.join(paths)}, which takes these files over?"
         with interruptible():
-            answer = click.prompt(
-                f"{prompt} [y/N/v]", "n", type=answers, show_default=False, show_choices=False, err=True
-            )
-        if answer in ("n", "no"):
-            decline()
-        return bool(answer == "v")
+            return click.confirm(render.printable(offer), default=None, err=True)
 
     def stop_asking(self) -> None:
         self.may_offer = False
@@ -309,19 +296,14 @@ class LossPrompt:
 
 
 def ending_work[T](body: Callable[[Cluster], Awaitable[T]], *, yes: bool, offers_volume: bool = True) -> T:
-    """As `work`, for a command that may end an app's process. A terminal is asked first."""
+    """As `work`, for a command that may end an app's process. One that would undo a new path
+    of the volume must not offer that."""
 
     async def asking(cluster: Cluster) -> T:
-        cluster._loss_prompt = LossPrompt(cluster, yes=yes, offers_volume=offers_volume)
+        cluster._loss_prompt = LossPrompt(cluster, yes=yes or not offers_volume)
         return await body(cluster)
 
     return work(asking)
-
-
-def decline() -> NoReturn:
-    """End a command that the user did not agree to."""
-    note("nothing was changed")
-    raise click.exceptions.Exit(FAILED)
 
 
 def seconds_since(began: float) -> float:

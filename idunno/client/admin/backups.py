@@ -1,4 +1,4 @@
-# `snapshot`: writes a cluster's metadata to a file, or with all blocks to an archive (archive.py).
+# `snapshot`: writes a cluster with all blocks to an archive (archive.py), or its metadata to a file.
 #
 # Rule 1: the file is written atomically, and no other user may read it (0600).
 # Rule 2: keys are encrypted in this process. The passphrase never leaves it, and the keys never
@@ -67,7 +67,7 @@ class Snapshot(msgspec.Struct, AsDataclass, frozen=True):
     location: str = ""
     """What `idunno restore` takes."""
     blocks: int = 0
-    """How many blocks the backup holds. This and the next two are 0 without file contents."""
+    """How many blocks the backup holds. This and the next two are 0 with `metadata_only`."""
     block_bytes: int = 0
     copied_bytes: int = 0
     """The part of `block_bytes` that no earlier backup had stored."""
@@ -86,18 +86,18 @@ class Backups(Base):
         target: str | os.PathLike[str],
         *,
         passphrase: str | None = None,
-        with_files: bool = False,
+        metadata_only: bool = False,
         progress: Progress | None = None,
     ) -> Snapshot:
         """Back up the cluster to `target`, for `idunno restore`.
 
-        A local file gets the metadata and the contents of files of up to 4 KiB.
-        `s3://BUCKET/PREFIX`, or a folder if `with_files` is set, gets the contents of all files
-        too. Only those that it lacks are copied; `progress(done, total)` gets their bytes. With
-        a `passphrase` the backup includes the cluster's keys, encrypted. Each volume gets a fresh
-        copy first. Raises PermissionDenied, InvalidArgument, NoQuorum, Unavailable, OSError.
+        `target` is a folder or `s3://BUCKET/PREFIX`, and gets all files, models, volumes and jobs.
+        Only contents that it lacks are copied; `progress(done, total)` gets their bytes. With
+        `metadata_only`, it is a local file without contents above 4 KiB. With a `passphrase` the
+        backup includes the cluster's keys, encrypted. Each volume gets a fresh copy first. Raises
+        PermissionDenied, InvalidArgument, NoQuorum, Unavailable, OSError.
 
-        >>> await cluster.snapshot("backup.idunno", passphrase="correct horse battery")
+        >>> await cluster.snapshot("backups", passphrase="correct horse battery")
         >>> await cluster.snapshot("s3://backups/idunno")
         """
         import tempfile
@@ -108,19 +108,20 @@ class Backups(Base):
             from idunno.coordinator.backup_file import check_passphrase
 
             check_passphrase(passphrase)
+        if metadata_only and scheme_of(target):
+            raise InvalidArgument("the metadata alone is written to a local file: name one")
+        if not metadata_only and os.path.isfile(target):  # noqa: ASYNC240 (one stat)
+            raise InvalidArgument(
+                f"{target} is a file, but a backup is a folder: name another, or give --metadata-only"
+            )
         try:
-            if with_files or scheme_of(target):
+            if not metadata_only:
                 from idunno.client.admin.archive import open_archive
 
                 archive = await open_archive(target)
                 await refresh_copies(self)
                 with tempfile.TemporaryDirectory(prefix="idunno-") as folder:
                     return await self._back_up(archive, Path(folder, "snapshot"), passphrase, progress)
-            if os.path.isdir(target):  # noqa: ASYNC240 (one stat)
-                raise InvalidArgument(
-                    f"{target} is a folder: name the file to write, or back up all contents with "
-                    "`idunno snapshot FOLDER --with-files` (with_files=True)"
-                )
             with private(target) as file:
                 await refresh_copies(self)
                 return msgspec.structs.replace(await self._write_snapshot(file, passphrase), location=os.fspath(target))

@@ -86,12 +86,12 @@ def refuse_unless(action: str, *, yes: bool, refusal: Callable[[str], Exception]
 
 
 class LossPrompt(Protocol):
-    """A command's prompt before an app's files are discarded."""
+    """A command's offer of a volume before an app's files are discarded."""
 
     asked: set[str]  # the models; a command warns of each once
 
     def ask(self, model: str, paths: Sequence[str]) -> bool:
-        """Whether the user wants a volume with these paths, if there are any. Raises to refuse."""
+        """Whether the user wants a volume with these paths, if there are any."""
         ...
 
     async def add_volume(self, model: str, paths: Sequence[str]) -> None: ...

@@ -30,7 +30,8 @@ from idunno.scheduler.api.calls import ModelInfo
 async def run_deploy(client: Base, request: DeployRequest, listener: Listener) -> ModelInfo:
     """Deploy a version, and wait until it is ready. Raises as `Cluster.deploy` does."""
     check_arguments(request)
-    await confirm_taking(client, request.model, yes=request.yes or request.keep_owner or request.may_take)
+    with listener.pausing():
+        await confirm_taking(client, request.model, yes=request.yes or request.keep_owner or request.may_take)
     try:
         return await _attempt(client, request, listener)
     except ModelFailed as error:

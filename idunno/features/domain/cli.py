@@ -9,7 +9,7 @@ import click
 
 from idunno.cli.common import render
 from idunno.cli.common.options import LOCAL, TEXT, Count, Section, group, repeated
-from idunno.cli.common.running import agree, can_ask, note, result, work
+from idunno.cli.common.running import confirm, note, result, work
 
 if TYPE_CHECKING:
     from idunno.features.domain.api import DomainInfo, HostInfo
@@ -39,7 +39,7 @@ def domain() -> None:
     "--email",
     type=TEXT,
     metavar="ADDRESS",
-    help="Order certificates by ACME, and accept the CA's terms. Let's Encrypt sends no expiry notices.",
+    help="Order certificates by ACME. Let's Encrypt sends no expiry notices.",
 )
 @click.option("--acme-directory", type=TEXT, metavar="URL", help="Order from this CA instead of Let's Encrypt.")
 @click.option("--acme-ca", type=LOCAL, metavar="FILE", help="The root certificate that verifies that URL.")
@@ -48,7 +48,7 @@ def domain() -> None:
 @repeated("--proxy", "proxies", metavar="CIDR", help="A balancer at these addresses ends TLS. May be repeated.")
 @click.option("--https-port", type=Count(min=1), metavar="PORT", help="The nodes' port for HTTPS. Default: 443.")
 @click.option("--http-port", type=Count(min=1), metavar="PORT", help="For challenges and redirects. Default: 80.")
-@click.option("--yes", "-y", is_flag=True, help="Do not ask before accepting the CA's terms.")
+@click.option("--yes", "-y", is_flag=True, help="Accept the CA's terms.")
 def set_(name: str, yes: bool, **options: Unpack[_Options]) -> None:
     """Set or change the domain, or renew its certificate files.
 
@@ -56,8 +56,7 @@ def set_(name: str, yes: bool, **options: Unpack[_Options]) -> None:
     failure the earlier setting serves on. Ports, the email and the CA stay unless they are given.
     """
     given = cast(_Options, {option: value for option, value in options.items() if value})
-    accept = _ask if can_ask() and not yes else note
-    info = work(lambda cluster: cluster.set_domain(name, accept=accept, told=note, **given))
+    info = work(lambda cluster: cluster.set_domain(name, yes=yes, told=note, **given))
     result(info, lambda: _show(info))
 
 
@@ -71,18 +70,13 @@ def show() -> None:
 
 
 @domain.command("unset", example="idunno domain unset")
-@click.option("--yes", "-y", is_flag=True, help="Do not ask.")
+@click.option("--yes", "-y", is_flag=True, help="Confirm it. A script needs this.")
 def unset(yes: bool) -> None:
     """Remove the domain, and close its ports. Apps without another host name become private."""
-    if can_ask() and not yes and (url := work(lambda cluster: cluster.domain()).url):
-        agree(f"Stop serving {url} and the links of all apps?")
+    if not yes and (url := work(lambda cluster: cluster.domain()).url):
+        confirm(f"stop serving {url} and the links of all apps", yes=False)
     changed = work(lambda cluster: cluster.unset_domain())
     result({"changed": changed}, "the domain is removed" if changed else "no domain was set")
-
-
-def _ask(terms: str) -> None:
-    note(terms)
-    agree("Accept the terms?")
 
 
 def _show(info: DomainInfo) -> None:

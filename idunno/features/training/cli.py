@@ -8,7 +8,7 @@ import click
 
 from idunno.cli.common import owners, render
 from idunno.cli.common.options import LOCAL, MODEL, TEXT, Duration, Section, command, settings
-from idunno.cli.common.running import agree, can_ask, note, result, usage, work
+from idunno.cli.common.running import note, result, usage, work
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -44,7 +44,11 @@ if TYPE_CHECKING:
 )
 @click.option("--no-wait", is_flag=True, help="Print the training's id and return.")
 @owners.KEEP_OWNER
-@click.option("--yes", is_flag=True, help="Do not ask before replacing a web app, or taking over another user's model.")
+@click.option(
+    "--yes",
+    is_flag=True,
+    help="Confirm taking over another user's model, and serving a version that fails recent rows.",
+)
 def train(
     name: str,
     more: tuple[str, ...],
@@ -60,15 +64,10 @@ def train(
     """Run a script on a worker, in the sandbox, and deploy the model that it writes as NAME.
 
     The script must write a file or folder called NAME, with any suffix. The training keeps running
-    if this command is interrupted. If NAME is a web app, the model replaces it: on a terminal, this
-    asks first.
+    if this command is interrupted. NAME must not be a web app.
     """
     if more and not data:
         raise usage(f"{more[0]} belongs to no option: write --data before it")
-    if not yes:
-        _ask_before_replacing_app(name)
-    if not (yes or keep_owner):
-        owners.ask_before_taking(name)
 
     async def body(cluster: Cluster) -> TrainingInfo:
         with render.bar(f"{name}: sending", in_bytes=True) as sent:
@@ -82,6 +81,7 @@ def train(
                 python=python,
                 time_limit_s=time_limit_s or 0.0,
                 keep_owner=keep_owner,
+                yes=yes,
             )
         if no_wait:
             return info
@@ -89,15 +89,6 @@ def train(
         return await cluster.follow_training(info.training, lines=_show)
 
     _say(work(body))
-
-
-def _ask_before_replacing_app(name: str) -> None:
-    """Only on a terminal. Raises Exit."""
-    from idunno.features.training.client import replaced_apps
-
-    if can_ask() and work(lambda cluster: replaced_apps(cluster, name)):
-        note(f"{name} is a web app, and `train` deploys only a model; to keep the app, train under another name")
-        agree(f"Replace the web app {name} with the trained model?")
 
 
 @command("trainings", section=Section.JOBS, brief="list your trainings", example="idunno trainings")

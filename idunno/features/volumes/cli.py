@@ -11,7 +11,7 @@ import click
 from idunno.base.text import escaped
 from idunno.cli.common import render
 from idunno.cli.common.options import LOCAL, MODEL, NODE, Count, Section, group
-from idunno.cli.common.running import agree, can_ask, ending_work, note, result, usage, work
+from idunno.cli.common.running import confirm, ending_work, note, result, usage, work
 from idunno.features.volumes.core.words import FLAWS, age, in_words
 from idunno.models.hosted.sizes import exact_size
 
@@ -72,8 +72,8 @@ def get(name: str, folder: Path, copy: int | None, discarded: bool) -> None:
 def put(name: str, folder: Path, yes: bool) -> None:
     """Replace all files of the volume of NAME with FOLDER, as `volume get` writes it. The app
     restarts, and its present files are kept as a copy."""
-    confirm = partial(_confirm, f"replace all files of {name} with those in {folder}", yes=yes)
-    ending_work(lambda cluster: cluster.put_volume(name, folder, confirm=confirm), yes=yes, offers_volume=False)
+    ask = partial(confirm, f"replace all files of {name} with those in {folder}", yes=yes)
+    ending_work(lambda cluster: cluster.put_volume(name, folder, confirm=ask), yes=yes, offers_volume=False)
     info = work(lambda cluster: cluster.volume(name))
     result(info, f"the volume of {name} has the files of {folder}")
     _show_undo(info)
@@ -82,15 +82,11 @@ def put(name: str, folder: Path, yes: bool) -> None:
 @volume.command("move", example="idunno volume move notes n2")
 @click.argument("name", type=MODEL)
 @click.argument("node", type=NODE, required=False)
-@click.option("--yes", is_flag=True, help="Do not ask before changing the app's paths, or discarding its files.")
+@click.option("--yes", is_flag=True, help="Confirm changing the app's paths.")
 def move(name: str, node: str | None, yes: bool) -> None:
     """Move NAME with its volume to NODE, or to any other worker. No write is lost, and requests
     wait."""
-    from idunno.features.volumes.client.path_changes import warn_of_paths
-
-    if work(lambda cluster: warn_of_paths(cluster, name, node or "")) and can_ask() and not yes:
-        agree(f"Move {name}?")
-    info = ending_work(lambda cluster: cluster.move_volume(name, node), yes=yes)
+    info = ending_work(lambda cluster: cluster.move_volume(name, node, yes=yes), yes=yes)
     result(info, f"the volume of {name} is on {info.node}")
 
 
@@ -114,12 +110,11 @@ def restore(name: str, copy: int | None, rollback: bool, yes: bool) -> None:
     work(lambda cluster: warn_if_marked(cluster, name, planned))
     if is_held:
         _note_version(name, planned, rollback=rollback)
-        _confirm(f"replace all files of {name} with {in_words(planned)}", yes=yes)
+        confirm(f"replace all files of {name} with {in_words(planned)}", yes=yes)
     else:
-        note(f"{name} starts from {in_words(planned)}; whatever it wrote after that is lost")
         work(lambda cluster: warn_of_paths(cluster, name))
-        if can_ask() and not yes:
-            agree(f"Restore the volume of {name}?")
+        note(f"{name} starts from {in_words(planned)}; whatever it wrote after that is lost")
+        confirm(f"restore the volume of {name}", yes=yes)
         note("this waits up to 35 s, until a removed node can no longer run the app")
     restored = ending_work(
         lambda cluster: cluster.restore_volume(name, copy=planned.number, **options), yes=yes, offers_volume=False
@@ -138,25 +133,15 @@ def delete(name: str, copy: int | None, yes: bool) -> None:
     the app restarts with a new volume."""
     info = work(lambda cluster: cluster.volume(name))
     if copy is not None:
-        _confirm(f"permanently delete copy {copy} of {name}", yes=yes)
+        confirm(f"permanently delete copy {copy} of {name}", yes=yes)
         work(lambda cluster: cluster.delete_volume_copy(name, copy))
         result(work(lambda cluster: cluster.volume(name)), f"copy {copy} of {name} is deleted")
         return
     if not yes:
-        if not can_ask():
-            raise usage(f"this permanently deletes the files of {name}: confirm it with --yes")
         note(f"`idunno volume get {name} FOLDER` saves its files")
-        agree(f"Permanently delete the volume of {name}, with its copies?")
+    confirm(f"permanently delete the volume of {name}, with its copies", yes=yes)
     ending_work(lambda cluster: cluster.delete_volume(name), yes=yes, offers_volume=False)
     result(info, f"the volume of {name} is deleted" + ("; the app restarts with a new one" if info.paths else ""))
-
-
-def _confirm(action: str, *, yes: bool) -> None:
-    if yes:
-        return
-    if not can_ask():
-        raise usage(f"this would {action}: confirm it with --yes")
-    agree(f"{action[0].upper()}{action[1:]}?")
 
 
 def _note_version(name: str, copy: VolumeCopyInfo, *, rollback: bool) -> None:

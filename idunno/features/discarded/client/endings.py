@@ -35,12 +35,13 @@ async def report_of(client: Base, model: str, *, with_own_paths: bool = False) -
         return api.DiscardedReport(why_no_takeover="the node that you have called cannot tell where they are")
 
 
-async def before_ending(client: Base, model: str, warn: Warn, *, found: Found = _ignore, leaving: str = "") -> None:
+async def before_ending(client: Base, model: str, warn: Warn, *, found: Found = _ignore, leaving: str = "") -> bool:
     """Name the files that the end of the model's processes discards. The user may add a volume
-    first, or refuse, which raises. `found` also gets each loss. `leaving`: their leaving node."""
+    first, which returns True. `found` also gets each loss. `leaving`: their leaving node."""
     paths = await paths_to_add(client, model, warn, found=found, leaving=leaving)
     if paths and client._loss_prompt is not None:
         await client._loss_prompt.add_volume(model, paths)
+    return bool(paths)
 
 
 async def paths_to_add(
@@ -82,13 +83,14 @@ def _taken_over(paths: Sequence[str], report: api.DiscardedReport) -> tuple[str,
     return tuple(path for path in paths if can_take_over and not is_within(path, report.own_paths))
 
 
-async def before_nodes_end(client: Base, warn: Warn, *, leaving: str = "") -> None:
-    """As `before_ending`, for the apps of the node that is `leaving`, or else of all."""
+async def before_nodes_end(client: Base, warn: Warn, *, leaving: str = "") -> list[str]:
+    """As `before_ending`, for the apps of the node that is `leaving`, or else of all. Returns those
+    whose files only their node keeps."""
     try:
         apps = await client.session.call(api.NODE_APPS, api.ByNode(leaving), timeout_s=REPORT_S)
     except IdunnoError as error:  # the command reports what matters of that
         log.debug("the apps with files outside a volume are not known: %s", error)
-        return
+        return []
     if apps.unknown:
         warn(f"warning: whether apps have files outside a volume on {some_of(apps.unknown)} is not known")
     prompt = client._loss_prompt
@@ -96,12 +98,13 @@ async def before_nodes_end(client: Base, warn: Warn, *, leaving: str = "") -> No
     for model in with_sets:
         warn(f"warning: the discarded files of {model} leave with {leaving}: {words.get_command(model)} saves them")
     reports = await asyncio.gather(*(changed_files(client, model) for model in apps.running))
+    at_stake = list(with_sets)
     for model, (changes, _) in zip(apps.running, reports, strict=True):
-        if changes:
-            await before_ending(client, model, warn, leaving=leaving)
-    for model in with_sets:
-        if prompt is not None and model not in prompt.asked:
-            prompt.ask(model, ())
+        if changes and not await before_ending(client, model, warn, leaving=leaving):
+            at_stake.append(model)
+    if prompt is not None:
+        prompt.asked.update(with_sets)
+    return list(dict.fromkeys(at_stake))
 
 
 async def files_of(client: Base, model: str) -> list[str]:

@@ -39,13 +39,13 @@ class Domains(Base):
         proxies: Sequence[str] = (),
         https_port: int = 0,
         http_port: int = 0,
-        accept: Callable[[str], None] | None = None,
+        yes: bool = False,
         told: Callable[[str], None] | None = None,
     ) -> DomainInfo:
         """Serve the API at https://NAME, and each web app at https://APP.NAME. For admins.
 
         Certificates are ordered by ACME, which accepts the CA's terms and can make the names of
-        apps public. `accept` gets that notice first, and may raise to decline. Or give the files
+        apps public. So the first order from a CA needs `yes`. Or give the files
         `certificate` and `key`, or the `proxies` that end TLS. Ports, the email and the CA stay as
         they are unless they are given. `told` gets notices. See `idunno docs domain`.
 
@@ -69,7 +69,8 @@ class Domains(Base):
         domain = settings.completed(asked, active)
         given = await asyncio.to_thread(read_certificate, certificate, key, domain.name)
         if source == "acme" and domain.acme_directory != before.acme_directory:
-            (accept or tell)(settings.terms(domain.acme_directory))
+            tell(settings.terms(domain.acme_directory))
+            self._confirm("accept the terms of the CA", yes=yes)
 
         changed = await DomainTrial(self, domain, before, tell).run(given)
         info = await self._call(api.SHOW, Empty())

@@ -113,18 +113,22 @@ class Volumes(Base):
         except Conflict as error:
             log.warning("warning: the new files have no copy yet, so keep %s: %s", top, error)
 
-    async def move_volume(self, model: str, to: str | None = None) -> VolumeInfo:
+    async def move_volume(self, model: str, to: str | None = None, *, yes: bool = False) -> VolumeInfo:
         """Move a model with its volume to another node, and wait until it serves there.
 
-        No write is lost, and requests wait. Naming its present node calls a move off. Raises
-        NotFound, PermissionDenied, Conflict, ModelFailed.
+        No write is lost, and requests wait. Naming its present node calls a move off. A move that
+        changes the app's absolute paths needs `yes`. Raises NotFound, PermissionDenied, Conflict,
+        ModelFailed.
 
         >>> (await cluster.move_volume("notes")).node
         """
         from idunno.features.stops.client import reporting_kills
+        from idunno.features.volumes.client.path_changes import warn_of_paths
 
         volume = await self.volume(model)
         if to != volume.node:
+            if await warn_of_paths(self, model, to or ""):
+                self._confirm(f"change the paths of {model}", yes=yes)
             await self._before_restart(model)
         request = api.Move(model, volume.epoch, new_request(), to or "")
         async with reporting_kills(self, model, log.warning):

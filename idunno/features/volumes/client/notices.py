@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Final
 
-from idunno.base.errors import IdunnoError, ModelFailed
+from idunno.base.errors import IdunnoError, ModelFailed, Unavailable
 from idunno.client.connection.base import Base, log
 from idunno.features.volumes import api
 from idunno.features.volumes.api import VolumeCopyInfo, VolumeInfo
@@ -32,14 +32,19 @@ async def warn_if_marked(client: Base, model: str, copy: VolumeCopyInfo) -> None
 
 
 async def refresh_copies(client: Base) -> None:
-    """For a backup: ask each holder for a fresh copy, or say how old the last one is."""
+    """For a backup: ask each holder for a fresh copy, or say how old the last one is. Raises
+    Unavailable if the backup would lack a volume."""
     for volume in await volumes_of(client):
         log.info("copying the volume of %s", volume.model)
         try:
             fresh = await client._call(api.GET_COPY, api.ByCopy(volume.model), client._deadline(FRESH_COPY_S))
         except IdunnoError as error:
-            has = f"only {in_words(volume.copies[0])}" if volume.copies else "no copy"
             why = volume.reason or error
+            if volume.node and not volume.copies:
+                raise Unavailable(
+                    f"no backup was made, because the volume of {volume.model} has no copy: {why}"
+                ) from None
+            has = f"only {in_words(volume.copies[0])}" if volume.copies else "no files yet"
             log.warning("warning: the volume of %s has %s for this backup: %s", volume.model, has, why)
         else:
             await warn_if_marked(client, volume.model, fresh.info)

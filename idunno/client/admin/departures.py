@@ -1,0 +1,59 @@
+"""What needs a confirmation before a node goes: the data that would go with it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Final
+
+from idunno.base.errors import Conflict
+from idunno.base.text import escaped, some_of
+from idunno.client.connection.base import Base, Deadline, log
+from idunno.coordinator.api import Member
+from idunno.features.discarded.client.endings import before_nodes_end
+from idunno.features.volumes.api import VolumeInfo
+from idunno.features.volumes.client import volumes_of
+from idunno.features.volumes.client.path_changes import warn_of_paths
+
+REPORTED_S: Final = 30.0
+"""The timeout for all nodes to report their blocks to a new scheduler. It takes a second, unless a
+disk hangs."""
+
+
+async def confirm_leaving(client: Base, node: str, members: Sequence[Member], *, yes: bool) -> None:
+    """Raises Conflict."""
+    apps = await before_nodes_end(client, log.warning, leaving=node)  # it may add a volume, which moves too
+    if yes:
+        return
+    effects = [f"permanently delete the files that {some_of(apps)} has outside a volume"] if apps else []
+    if moved := [one.model for one in await _held(client, node, members) if await warn_of_paths(client, one.model)]:
+        effects.append(f"change the paths of {some_of(moved)}")
+    if effects:
+        client._confirm(", and ".join(effects), yes=False)
+
+
+async def confirm_removal(client: Base, node: str, members: Sequence[Member]) -> None:
+    """For a node that is down. Raises Conflict."""
+    effects = [await _files_at_stake(client, node)]
+    for volume in await _held(client, node, members):
+        if volume.state == "away":
+            lost = f"all writes since {volume.copies[0].time} to" if volume.copies else "all files of"
+            effects.append(f"lose {lost} the volume of {volume.model}")
+    if action := ", and ".join(filter(None, effects)):
+        client._confirm(f"{action} (starting {node} once more avoids that)", yes=False, refusal=Conflict)
+
+
+async def _held(client: Base, node: str, members: Sequence[Member]) -> list[VolumeInfo]:
+    names = {member.name for member in members if node in (member.name, member.id)}
+    return [volume for volume in await volumes_of(client) if volume.node in names]
+
+
+async def _files_at_stake(client: Base, node: str) -> str:
+    deadline = Deadline(None, REPORTED_S)
+    # Until all nodes have reported, the scheduler lists nothing as lost.
+    while (found := await client.file_client.within(client._deadline().left_s()).repair()).recovering:
+        if deadline.remaining_s <= 0:
+            return "risk the last copy of a file, since not all nodes have reported their blocks yet"
+        await asyncio.sleep(0.5)
+    lost = some_of([escaped(name) for name in found.lost_files])
+    return lost and f"give up {lost}, whose missing blocks {node} may have"
