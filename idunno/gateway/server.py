@@ -100,7 +100,7 @@ class HttpServer(Server):
         if connect is not no_node and not address.protocol:
             dashboard = Dashboard(service, clients, needs_key=needs_key, is_tls=address.is_open)
             metrics = clients.action(partial(scrape, service=service, clients=clients))
-            routes.append(HttpRoute("GET", "/metrics", metrics, early=True, allow=FOR_METRICS))
+            routes.append(HttpRoute("GET", "/metrics", metrics, Role.READER, early=True, allow=FOR_METRICS))
         # Where a key is needed, none can be checked before the node has caught up.
         early = [one for one in routes if one.early and (one.role is Role.ANYONE or not needs_key)]
         public = [one for one in routes if one.role is Role.ANYONE]

@@ -28,6 +28,7 @@ from idunno.node.parts import Parts
 from idunno.node.services.backup import BackupService
 from idunno.node.services.clock import ClockService
 from idunno.node.services.dump import DumpService, consensus_state, software, work_in_progress
+from idunno.node.services.dump_filter import filtered_status
 from idunno.node.services.network_survey import NetworkSurvey
 from idunno.node.services.status import StatusService
 
@@ -114,7 +115,7 @@ class AdminParts(Parts):
             self.context,
             others=lambda: {member.node: member.name for member in self.known.members() if member.node != self.me},
             sources={
-                "status": statuses.own_status,
+                "status": lambda: filtered_status(statuses.own_status(every_problem=True)),
                 "members": statuses.own_members,
                 "events": statuses.own_events,
                 "raft": lambda: consensus_state(self.driver, self.machine.roster),

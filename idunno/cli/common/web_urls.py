@@ -108,8 +108,8 @@ def _warnings(at_domain: Hosts) -> list[str]:
 
 
 def _key_advice(name: str) -> str:
-    command = f"idunno token new --http caller --allow predict --model {name}"
-    return f"callers send `Authorization: Bearer KEY`; an admin creates a key with `{command}`"
+    command = f"idunno token new --http USER --allow predict --model {name}"
+    return f"callers send `Authorization: Bearer KEY`; its owner or an admin creates a key with `{command}`"
 
 
 def _node_links(app: App) -> Iterator[str]:

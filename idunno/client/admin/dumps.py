@@ -46,8 +46,8 @@ class Dumps(Base):
     async def dump(self, target: str | os.PathLike[str]) -> DumpMade:
         """Write the state of all reachable nodes to the local zip file `target`, for a bug report.
 
-        It contains no secrets or file contents. Raises PermissionDenied, InvalidArgument,
-        Unavailable, OSError.
+        It contains no secrets, values of variables, errors of users' code or file contents. Raises
+        PermissionDenied, InvalidArgument, Unavailable, OSError.
 
         >>> await cluster.dump("dump.zip")
         """

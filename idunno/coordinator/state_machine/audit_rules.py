@@ -27,6 +27,7 @@ from idunno.coordinator.state_machine.schema.retention_commands import RetainJob
 from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret, SetTarget
 from idunno.coordinator.state_machine.schema.team_commands import MODEL, RecordChange, Share, Transfer
 from idunno.coordinator.state_machine.state.audit_log import AUTOMATIC
+from idunno.coordinator.state_machine.state.shares import shared_as
 from idunno.models.hosted.access import port_list
 from idunno.models.hosted.config import entries
 from idunno.wire.calls import Actor, Role
@@ -250,7 +251,7 @@ def _moved_access(command: Transfer, machine: MachineState, actor: Actor) -> Ite
 def _share(command: Share, machine: MachineState) -> Iterator[RecordChange]:
     verb = "unshare" if command.remove else "share"
     for kind, name in command.objects:
-        if (command.user in machine.shares.of(kind, name).users) == command.remove:
+        if (command.user in machine.shares.of(kind, shared_as(kind, name, command.owner)).users) == command.remove:
             yield RecordChange(f"{kind}.{verb}", name, f"with {command.user}", command.owner)
 
 

@@ -34,7 +34,9 @@ class AccuracyRoutes:
             HttpRoute(
                 "POST", "/models/{model}/feedback", self._clients.action(self._feedback), Role.USER, allow=FOR_FEEDBACK
             ),
-            HttpRoute("GET", "/models/{model}/accuracy", self._clients.action(self._accuracy), allow=FOR_METRICS),
+            HttpRoute(
+                "GET", "/models/{model}/accuracy", self._clients.action(self._accuracy), Role.READER, allow=FOR_METRICS
+            ),
         ]
 
     async def _accuracy(self, request: Request, model: str) -> None:

@@ -24,6 +24,7 @@ from idunno.gateway.protocols.common.predictions import KEY, HttpPrediction, pre
 from idunno.gateway.protocols.common.stage_names import hide_models
 from idunno.scheduler.api.calls import JOB_ID_CHARS, OUTPUTS, JobInfo, JobRequest
 from idunno.scheduler.api.durable import StoredResponse
+from idunno.wire.calls import Role
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -76,7 +77,7 @@ class DurableRoutes:
         self._begin = self._clients.action(self._predict)
 
     def route(self) -> HttpRoute:
-        return HttpRoute("GET", "/jobs/{job}", self._clients.action(self._show), allow=FOR_CALLERS)
+        return HttpRoute("GET", "/jobs/{job}", self._clients.action(self._show), Role.READER, allow=FOR_CALLERS)
 
     def submit(self, inference: HttpPrediction) -> None:
         self._begin(inference.request, inference=inference)

@@ -13,7 +13,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from idunno.base.errors import Exhausted, IdunnoError, InternalError, InvalidArgument, Unavailable
+from idunno.base.errors import Exhausted, IdunnoError, InternalError, InvalidArgument, Unauthenticated, Unavailable
 from idunno.base.ids import check_file_name
 from idunno.base.os_errors import reason
 from idunno.base.tasks import Tasks
@@ -71,9 +71,18 @@ class UserClients:
             yield cluster
 
     def as_reader(self) -> AbstractAsyncContextManager[Cluster]:
-        """As an anonymous reader, for what is public: models, applications, health and metrics. A
-        route must not expose files, jobs or logs through it."""
+        """As an anonymous reader, for names, states and metrics."""
         return self.cluster_of(Actor("", Role.READER))
+
+    @asynccontextmanager
+    async def as_viewer(self, request: Request) -> AsyncIterator[Cluster]:
+        """As the calling user, or else as an anonymous reader."""
+        try:
+            user = await self.access.authenticate(request)
+        except Unauthenticated:  # where a key is needed, the router has checked it
+            user = Actor("", Role.READER)
+        async with self.cluster_of(user) as cluster:
+            yield cluster
 
     @asynccontextmanager
     async def cluster_of(self, user: Actor, grant: str = "") -> AsyncIterator[Cluster]:

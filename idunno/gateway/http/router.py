@@ -32,8 +32,9 @@ class HttpRoute(NamedTuple):
     path: str
     """Parts in braces have any value: /models/{model}"""
     action: Action
-    role: Role = Role.READER
-    """The minimum role of the key's user."""
+    role: Role
+    """The minimum role of the key's user. It has no default, so that each route states its rule.
+    What is private comes from the node, which is called with that user's rights (clients.py)."""
     early: bool = False
     """Whether the route is also served before the node has caught up (starting.py)."""
     allow: frozenset[str] = frozenset()

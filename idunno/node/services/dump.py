@@ -5,8 +5,8 @@
 #         unreachable nodes and the parts that failed.
 # Rule 2: the size is bounded: PART_BYTES_MAX for a part, MACHINE_BYTES_MAX for the state machine,
 #         and the parts of only a few nodes in memory at a time.
-# Rule 3: a dump holds no secrets: no key, no token or its hash, and no content of any file, not
-#         even a small one.
+# Rule 3: a dump holds no secrets: no key, no token or its hash, no value of a variable, and no
+#         content of any file, not even a small one (dump_filter.py).
 from __future__ import annotations
 
 import asyncio
@@ -22,12 +22,12 @@ from idunno.base.errors import DeadlineExceeded, Exhausted, IdunnoError, NotFoun
 from idunno.base.ids import NodeId
 from idunno.base.version import VERSION
 from idunno.consensus.driver import RaftDriver
-from idunno.coordinator import backup_file
 from idunno.coordinator.api import DUMP, Dump, Dumped, DumpPart
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
 from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.features.audit.service import record_export
 from idunno.membership.detector import Membership
+from idunno.node.services.dump_filter import filtered_log, filtered_machine
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.service import SchedulerService
 from idunno.sdfs.small.store import SmallStore
@@ -144,7 +144,7 @@ class DumpService:
             await file.close()
         if start:
             content = content[content.find(b"\n") + 1 :]
-        return _TOKEN.sub(b"idunno-(a token)", content)
+        return _TOKEN.sub(b"idunno-(a token)", filtered_log(content))
 
     async def _send_machine(self, call: Call[Dump]) -> tuple[int, str, bool]:
         """Send the state machine. Returns its index, its digest, and whether all of it was sent."""
@@ -154,7 +154,7 @@ class DumpService:
         end_s = loop.time() + MACHINE_S
         sent: list[bytes] = []
         complete = True
-        for page in backup_file.for_a_report(machine).capture():
+        for page in filtered_machine(machine).capture():
             size += len(page)
             if size > MACHINE_BYTES_MAX or loop.time() > end_s:
                 complete = False

@@ -43,7 +43,7 @@ def test_a_backup_without_keys_tells_whom_to_reserve_and_what_to_create_again():
     assert [one.name for one in owners.revoked_users(machine)] == ["left"]
     missing = owners.left_out_access(machine)
     assert [login["name"] for login in missing["logins_missing"]] == ["alice", "bob", "carol", "idle"]
-    assert missing["keys_missing"] == [{"user": "shop", "role": "admin", "requests_per_s": 7}]
+    assert missing["keys_missing"] == [{"user": "shop", "role": "admin", "requests_per_s": 7, "models": ["*"]}]
 
 
 def test_owners_are_reserved_if_the_backup_has_no_users():

@@ -5,10 +5,11 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from idunno.coordinator.api import Attention, GpuInfo
 from idunno.features.dashboard.api import Viewer
@@ -20,6 +21,7 @@ from idunno.wire.calls import Actor, Role
 
 JOBS_SHOWN: Final = 30
 REQUESTS_SHOWN: Final = 20
+HIDDEN: Final = "Only its owners and admins can see why."
 TABLES: Final = ("members", "models", "applications", "streams", "schedules", "jobs", "runs", "tasks", "requests")
 
 
@@ -235,43 +237,79 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     recent_lacks: list[str] = []  # the nodes that have not reported theirs
 
 
-def seen_by(actor: Actor, snapshot: Snapshot, owned: Mapping[str, float] = {}) -> Snapshot:
-    """The part of a snapshot that this viewer may see. Users see their own jobs, and a viewer
-    without a name sees none. `owned`: from `owned_since`."""
-    jobs, tasks, requests, models = snapshot.jobs, snapshot.tasks, snapshot.requests, snapshot.models
-    runs, schedules = snapshot.runs, snapshot.schedules
-    if not actor.name:
-        jobs, runs, tasks, requests = [], [], [], []
-        models = [msgspec.structs.replace(model, hosts=[]) if model.hosts else model for model in models]
-        # A stream's problem names its brokers and topics.
-        issues = [msgspec.structs.replace(one, why="") if one.stream else one for one in snapshot.attention]
-        snapshot = msgspec.structs.replace(snapshot, streams=[], attention=issues)
-    elif actor.role is Role.USER:
-        jobs = [job for job in jobs if job.client == actor.name]
-        runs = [run for run in runs if run.client == actor.name]
-        own = {job.job for job in jobs}
-        tasks = [task for task in tasks if task.job in own]
-    elif actor.role is Role.READER:
-        jobs = list(map(_without_failed_files, jobs))
-        runs = list(map(_without_failed_files, runs))
+def seen_by(
+    actor: Actor,
+    snapshot: Snapshot,
+    owned: Mapping[str, float] = {},
+    *,
+    sees_models: bool = False,
+    broken: Container[str] = (),
+) -> Snapshot:
+    """The part of a snapshot that this viewer may see. Of what others own, that is names and
+    states. Users see only their own jobs, and a viewer without a name sees none.
+
+    `owned`: from `owned_since`. `sees_models`: no model's errors are hidden from the viewer.
+    `broken`: the models and applications whose jobs may quote the setup error of another's code.
+    """
     if not actor.may(Role.ADMIN):
-        schedules = [row for row in schedules if actor.name and actor.name in (row.owner, row.runs_as, *row.co_owners)]
-        models = [
-            msgspec.structs.replace(model, differs="")
-            if model.differs and actor.name not in (model.owner, *model.co_owners)
-            else model
-            for model in models
-        ]
-    return msgspec.structs.replace(
+        snapshot = _with_own_errors(actor, _with_own_jobs(actor, snapshot, broken), sees_models=sees_models)
+    return replace(
         snapshot,
         you=Viewer(actor.name, actor.role.value),
-        attention=[issue if issue.kind == "dataset" else _with_error(issue, schedules) for issue in snapshot.attention],
-        models=models,
+        jobs=snapshot.jobs[:JOBS_SHOWN],
+        runs=snapshot.runs[:JOBS_SHOWN],
+        requests=requests_seen_by(actor, snapshot.requests, owned)[:REQUESTS_SHOWN] if actor.name else [],
+    )
+
+
+def _with_own_jobs(actor: Actor, snapshot: Snapshot, broken: Container[str]) -> Snapshot:
+    def shown(rows: list[JobRow]) -> list[JobRow]:
+        if actor.role is Role.READER:
+            return list(map(_state_of_job, rows)) if actor.name else []
+        own = (row for row in rows if row.client == actor.name)
+        return [replace(row, reason="", failures=[]) if row.model in broken else row for row in own]
+
+    jobs = shown(snapshot.jobs)
+    listed = {job.job for job in jobs}
+    tasks = [task for task in snapshot.tasks if task.job in listed or (actor.name and actor.role is Role.READER)]
+    explained = {job.job for job in jobs if job.client == actor.name and job.model not in broken}
+    tasks = [replace(task, reason="failed") if task.reason and task.job not in explained else task for task in tasks]
+    return replace(snapshot, jobs=jobs, runs=shown(snapshot.runs), tasks=tasks)
+
+
+def _state_of_job(job: JobRow) -> JobRow:
+    dataset = job.dataset and replace(job.dataset, input="", output="", failed_files=[], notes=[])
+    return replace(job, dataset=dataset, reason="", failures=[])
+
+
+def _with_own_errors(actor: Actor, snapshot: Snapshot, *, sees_models: bool) -> Snapshot:
+    name = actor.name
+    schedules = [row for row in snapshot.schedules if name and name in (row.owner, row.runs_as, *row.co_owners)]
+    own_schedules = {row.name for row in schedules}
+    own_models = {row.model for row in snapshot.models if name in (row.owner, *row.co_owners)}
+
+    def problem(entry: Attention, model: str) -> Attention:
+        """Titles and commands hold only names."""
+        if entry.schedule:
+            is_shown = entry.schedule in own_schedules
+        elif entry.stream or entry.kind in ("dataset", "tasks-fail"):  # they quote brokers, or any user's rows
+            is_shown = False
+        else:
+            is_shown = not model or sees_models or model in own_models
+        return entry if is_shown else replace(entry, why=HIDDEN)
+
+    def shown(row: ModelRow) -> ModelRow:
+        row = replace(row, problems=[problem(entry, row.model) for entry in row.problems])
+        if row.model in own_models:
+            return row
+        return replace(row, differs="", why=row.why if sees_models else "", hosts=row.hosts if name else [])
+
+    return replace(
+        snapshot,
+        attention=[problem(entry, entry.model) for entry in snapshot.attention],
+        models=list(map(shown, snapshot.models)),
+        streams=[replace(row, reason="") for row in snapshot.streams if name],
         schedules=schedules,
-        jobs=jobs[:JOBS_SHOWN],
-        runs=runs[:JOBS_SHOWN],
-        tasks=tasks,
-        requests=requests_seen_by(actor, requests, owned)[:REQUESTS_SHOWN],
     )
 
 
@@ -283,24 +321,8 @@ def requests_seen_by(actor: Actor, requests: Sequence[RequestRow], owned: Mappin
         if actor.may(Role.ADMIN) or (actor.role is Role.USER and one.client == actor.name):
             shown.append(one)
         elif actor.role is Role.READER or one.at >= owned.get(one.model, math.inf):
-            shown.append(msgspec.structs.replace(one, error="", method="", path=""))
+            shown.append(replace(one, error="", method="", path=""))
     return shown
-
-
-def _with_error(issue: Attention, schedules: Sequence[ScheduleRow]) -> Attention:
-    """The problem with its run's error, if the viewer's `schedules` have it. Problems are fetched
-    as a reader, who is not told that error."""
-    errors = (row.last_error for row in schedules if row.name == issue.schedule and not row.reason)
-    return msgspec.structs.replace(issue, why=next(errors, "") or issue.why)
-
-
-def _without_failed_files(job: JobRow) -> JobRow:
-    """The errors and notes of a dataset job name and quote files that the viewer may not read."""
-    if job.dataset is None:
-        return job
-    dataset = msgspec.structs.replace(job.dataset, failed_files=[], notes=[])
-    reason = "" if job.state == "failed" else job.reason
-    return msgspec.structs.replace(job, dataset=dataset, reason=reason, failures=[])
 
 
 def changes(old: Snapshot | None, new: Snapshot) -> dict[str, Any]:

@@ -72,29 +72,33 @@ class Dashboard:
     def routes(self, index: Action) -> Iterator[HttpRoute]:
         """`index` serves `/` to clients other than browsers."""
         action = self._clients.action
-        yield HttpRoute("GET", "/", partial(self._root, index=index), early=True)
-        yield HttpRoute("GET", "/dashboard/{name}", serve_file, early=True)
+        yield HttpRoute("GET", "/", partial(self._root, index=index), Role.READER, early=True)
+        yield HttpRoute("GET", "/dashboard/{name}", serve_file, Role.READER, early=True)
         yield HttpRoute(
-            "GET", "/dashboard/views/{name}", lambda request, name: serve_file(request, f"views/{name}"), early=True
+            "GET",
+            "/dashboard/views/{name}",
+            lambda request, name: serve_file(request, f"views/{name}"),
+            Role.READER,
+            early=True,
         )
-        yield HttpRoute("GET", "/api/snapshot", action(self._snapshot), early=True)
-        yield HttpRoute("GET", "/api/events", action(self._events), early=True)
-        yield HttpRoute("GET", "/api/models/{model}", action(self._model))
-        yield HttpRoute("GET", "/api/models/{model}/log", action(self._model_log))
-        yield HttpRoute("GET", "/api/models/{model}/page", action(self._model_page))
-        yield HttpRoute("GET", "/api/models/{model}/settings", action(self._model_settings))
-        yield HttpRoute("GET", "/api/applications/{model}", action(self._application))
-        yield HttpRoute("GET", "/api/trainings", action(self._trainings))
-        yield HttpRoute("GET", "/api/requests", action(self._requests))
-        yield HttpRoute("GET", "/api/audit", action(self._audit))
-        yield HttpRoute("GET", "/api/logs", action(self._logs), early=True)
-        yield HttpRoute("POST", "/api/try/{model}", action(self._predict))
-        yield HttpRoute("POST", "/api/chat", action(self._chat))
-        yield HttpRoute("POST", "/api/deploy/{model}", action(self._deploy))
-        yield HttpRoute("POST", "/api/restart/{model}", action(self._restart))
-        yield HttpRoute("POST", "/api/rollback/{model}", action(self._rollback))
-        yield HttpRoute("POST", "/api/stop/{model}", action(partial(self._set_stopped, stopped=True)))
-        yield HttpRoute("POST", "/api/start/{model}", action(partial(self._set_stopped, stopped=False)))
+        yield HttpRoute("GET", "/api/snapshot", action(self._snapshot), Role.READER, early=True)
+        yield HttpRoute("GET", "/api/events", action(self._events), Role.READER, early=True)
+        yield HttpRoute("GET", "/api/models/{model}", action(self._model), Role.READER)
+        yield HttpRoute("GET", "/api/models/{model}/log", action(self._model_log), Role.READER)
+        yield HttpRoute("GET", "/api/models/{model}/page", action(self._model_page), Role.READER)
+        yield HttpRoute("GET", "/api/models/{model}/settings", action(self._model_settings), Role.READER)
+        yield HttpRoute("GET", "/api/applications/{model}", action(self._application), Role.READER)
+        yield HttpRoute("GET", "/api/trainings", action(self._trainings), Role.READER)
+        yield HttpRoute("GET", "/api/requests", action(self._requests), Role.READER)
+        yield HttpRoute("GET", "/api/audit", action(self._audit), Role.READER)
+        yield HttpRoute("GET", "/api/logs", action(self._logs), Role.READER, early=True)
+        yield HttpRoute("POST", "/api/try/{model}", action(self._predict), Role.USER)
+        yield HttpRoute("POST", "/api/chat", action(self._chat), Role.USER)
+        yield HttpRoute("POST", "/api/deploy/{model}", action(self._deploy), Role.USER)
+        yield HttpRoute("POST", "/api/restart/{model}", action(self._restart), Role.USER)
+        yield HttpRoute("POST", "/api/rollback/{model}", action(self._rollback), Role.USER)
+        yield HttpRoute("POST", "/api/stop/{model}", action(partial(self._set_stopped, stopped=True)), Role.USER)
+        yield HttpRoute("POST", "/api/start/{model}", action(partial(self._set_stopped, stopped=False)), Role.USER)
         yield from Tables(self._service, self._clients, self._viewers).routes()
 
     def needs_no_key(self, request: Request) -> bool:
@@ -178,7 +182,7 @@ class Dashboard:
         if (signature := self._service.route(model).signature) is not None:
             body |= {"inputs": list(map(msgspec.structs.asdict, signature.inputs)), "pictures": bool(signature.image)}
             body |= {"schema": signature.schema, "chat": CHAT in signature.endpoints, "source": signature.source}
-            body |= {"audio": TRANSCRIPTIONS in signature.endpoints, "samples": signature.samples}
+            body |= {"audio": TRANSCRIPTIONS in signature.endpoints, "samples": {}}
             body["route"] = signature.route
             body["contributions"] = signature.contributions is not False and signature.kind in CONTRIBUTION_KINDS
         async with self._clients.cluster_of(viewer) as cluster:
@@ -189,10 +193,12 @@ class Dashboard:
                 with suppress(IdunnoError, TimeoutError):  # the viewer may not see it, or there is no quorum
                     async with asyncio.timeout(STORE_S):
                         body["accuracy"] = (await cluster.accuracy(model)).document()
-            if signature is not None and not signature.top_k:  # otherwise each prediction has its labels
+            if signature is not None and (signature.samples or not signature.top_k):
                 with suppress(IdunnoError, TimeoutError):  # without a quorum, the page shows numbers
                     async with asyncio.timeout(STORE_S):
-                        body["labels"] = (await cluster.signature(model)).labels
+                        stored = await cluster.signature(model)  # only owners get its samples
+                    body["samples"] = stored.samples
+                    body["labels"] = () if signature.top_k else stored.labels  # or each prediction has its own
         respond_json(request, body)
 
     async def _model_log(self, request: Request, model: str) -> None:

@@ -59,9 +59,9 @@ class Tables:
 
     def routes(self) -> Iterator[HttpRoute]:
         action = self._clients.action
-        yield HttpRoute("POST", "/api/score/{model}", action(self._score), allow=FOR_JOBS)
-        yield HttpRoute("GET", "/api/jobs/{job}", action(self._job), allow=FOR_JOBS)
-        yield HttpRoute("GET", "/api/jobs/{job}/results", action(self._download), allow=FOR_JOBS)
+        yield HttpRoute("POST", "/api/score/{model}", action(self._score), Role.USER, allow=FOR_JOBS)
+        yield HttpRoute("GET", "/api/jobs/{job}", action(self._job), Role.READER, allow=FOR_JOBS)
+        yield HttpRoute("GET", "/api/jobs/{job}/results", action(self._download), Role.READER, allow=FOR_JOBS)
 
     async def _score(self, request: Request, model: str) -> None:
         """Submit the body as a job that keeps the columns in `keep`, or all."""

@@ -2,7 +2,8 @@
 
 Rule 1: it needs no quorum, and names the nodes that do not respond quickly.
 Rule 2: all viewers of a model share one round of calls.
-Rule 3: it has no data of callers. A viewer without a name gets no route, path or host name.
+Rule 3: it has no data of callers. Only owners and admins get routes and symptoms, and a viewer
+        without a name gets no host name.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import msgspec
 from msgspec.structs import replace
 
 from idunno.coordinator.api import Member, active
+from idunno.coordinator.state_machine.reading import owns
 from idunno.features.dashboard.core.model_page import MODEL_PAGE, ModelPage, ProcessRow, RouteRow
 from idunno.features.dashboard.core.traffic import Traffic, day_charts, fine_charts
 from idunno.features.dashboard.service.history import History
@@ -94,10 +96,11 @@ class ModelPages:
 
     async def _page(self, call: Call[ByModel]) -> ModelPage:
         page = await self._latest(self._node.machine.registry.get(call.request.model).model)
-        if call.actor != ANONYMOUS_READER:
+        is_anonymous = call.actor == ANONYMOUS_READER
+        if not is_anonymous and owns(self._node.machine, call.actor, call.request.model):
             return page
         processes = [replace(row, symptom="it fails") if row.symptom else row for row in page.processes]
-        return replace(page, routes=[], hosts=(), processes=processes)
+        return replace(page, routes=[], hosts=() if is_anonymous else page.hosts, processes=processes)
 
     async def _latest(self, model: str) -> ModelPage:
         now_s, members = asyncio.get_running_loop().time(), self._members()

@@ -19,6 +19,7 @@ from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
 from idunno.coordinator.api import STATUS, Member, Status, StatusResponse, active
 from idunno.coordinator.state_machine.permissions import owned_since
+from idunno.coordinator.state_machine.reading import has_private_errors, sees_all
 from idunno.features.dashboard.api import WATCH, Viewer, Watch
 from idunno.features.dashboard.core.snapshot import (
     REQUESTS_SHOWN,
@@ -67,8 +68,6 @@ REQUESTS_KEPT: Final = 200
 """More than a page shows, because users see only their own."""
 LAST_EVENT_S: Final = 8.0
 """A stream ends this long before its call times out."""
-READER: Final = Actor("dashboard", Role.READER)
-"""The status is fetched as a reader, so that every viewer may see all of it."""
 
 
 class Snapshots:
@@ -120,7 +119,12 @@ class Snapshots:
 
     async def _shown_to(self, viewer: Actor) -> Snapshot:
         """The latest snapshot for a viewer. Problems are folded last, to keep their reasons."""
-        shown = seen_by(viewer, await self.latest(), owned_since(self._node.machine, viewer))
+        whole, machine = await self.latest(), self._node.machine
+        called = {job.model for job in (*whole.jobs, *whole.runs) if job.client == viewer.name}
+        broken = {name for name in called if has_private_errors(machine, viewer, name)}
+        shown = seen_by(
+            viewer, whole, owned_since(machine, viewer), sees_models=sees_all(viewer, machine), broken=broken
+        )
         return msgspec.structs.replace(shown, attention=shortened(shown.attention))
 
     async def _watch(self, call: Call[Watch]) -> Empty:
@@ -142,9 +146,7 @@ class Snapshots:
         await self._statuses.learn_releases()
         members = self._statuses.own_members().members
         status, members, vitals = await asyncio.gather(
-            self._node.peers.to(self._node.id).call(
-                STATUS, Status(every_problem=True), timeout_s=STATUS_S, actor=READER
-            ),
+            self._node.peers.to(self._node.id).call(STATUS, Status(every_problem=True), timeout_s=STATUS_S),
             self._with_details(members),
             self._vitals(members),
         )

@@ -49,7 +49,7 @@ def routes(service: InferenceService, clients: UserClients) -> Iterator[HttpRout
         yield HttpRoute(
             method, "/", lambda request: request.respond(b"Hello from Boat API", kind=TEXT), Role.ANYONE, early=True
         )
-    yield HttpRoute("GET", "/status", clients.action(partial(_status, clients=clients)), early=True)
+    yield HttpRoute("GET", "/status", clients.action(partial(_status, clients=clients)), Role.READER, early=True)
     yield HttpRoute("POST", "/predict", partial(_predict, service=service), Role.USER, allow=FOR_PREDICT)
     yield HttpRoute("POST", "/control", clients.action(partial(_control, clients=clients)), Role.ADMIN, early=True)
 

@@ -109,7 +109,7 @@ class Admin:
     def _route(self, work: Callable[[_Call], Awaitable[Any]], role: Role) -> HttpRoute:
         async def serve(request: Request) -> None:
             clients = self._clients
-            async with clients.as_reader() if role is Role.READER else clients.cluster(request) as cluster:
+            async with clients.as_viewer(request) if role is Role.READER else clients.cluster(request) as cluster:
                 try:
                     found = await work(await _Call.of(request, cluster))
                 except (InvalidArgument, DecodeError, NotFound, Conflict, ModelFailed) as error:
@@ -302,8 +302,8 @@ class _Call:
         _, _, found = self._version()
         if found is None or not found.stages:
             return 0
-        settings = await self._cluster.model_settings(found.labels[MODEL], int(found.labels[NUMBER]))
-        return settings.workers or settings.workers_ready
+        wanted, ready = await self._workers(found)
+        return wanted or ready
 
     async def get_all_containers(self) -> Any:
         found = [one for version in self._all_versions() for one in await self._containers(version)]
@@ -413,11 +413,21 @@ class _Call:
                 with suppress(PermissionDenied):  # rule 3
                     await self._put(application, {}, _stages(model) if has_container else [])
 
+    async def _workers(self, version: Application) -> tuple[int, int]:
+        """How many it is set to have, and how many are ready."""
+        model, number = version.labels[MODEL], int(version.labels[NUMBER])
+        try:
+            settings = await self._cluster.model_settings(model, number)
+        except PermissionDenied:  # others see only the state of the version that serves
+            info = await self._cluster.model(model)
+            return 0, sum(worker.state == "ready" for worker in info.workers if info.version == number)
+        return settings.workers, settings.workers_ready
+
     async def _containers(self, version: Application) -> list[dict[str, Any]]:
         if NUMBER not in version.labels or not version.stages:
             return []
         model, text = version.labels[MODEL], version.labels[VERSION]
-        ready = (await self._cluster.model_settings(model, int(version.labels[NUMBER]))).workers_ready
+        _, ready = await self._workers(version)
         same = {"model_id": _version_id(version), "model_name": model, "model_version": text}
         return [{**same, "model_replica_id": at, "input_type": version.input_type} for at in range(ready)]
 

@@ -62,7 +62,7 @@ class _Feedback(msgspec.Struct):
 def routes(service: InferenceService, clients: UserClients) -> Iterator[HttpRoute]:
     queries = Queries(service)
     yield from Admin(clients).routes()
-    yield HttpRoute("GET", "/metrics", queries.metrics, early=True, allow=FOR_METRICS)
+    yield HttpRoute("GET", "/metrics", queries.metrics, Role.READER, early=True, allow=FOR_METRICS)
     yield HttpRoute("POST", "/{name}/predict", queries.predict, Role.USER, allow=FOR_PREDICT)
     yield HttpRoute("POST", "/{name}/update", queries.update, Role.USER, allow=FOR_FEEDBACK)
 

@@ -67,6 +67,7 @@ def routes(service: InferenceService, clients: UserClients) -> Iterator[HttpRout
         "GET",
         "/gateway/buildinfo",
         lambda request: request.respond_json({"name": "idunno", "version": VERSION}),
+        Role.READER,
         early=True,
     )
     yield HttpRoute("POST", "/gateway/application/{name}", serving.by_signature, Role.USER, allow=FOR_PREDICT)
@@ -192,7 +193,7 @@ def _managed(
     service: InferenceService, clients: UserClients, work: Callable[..., Awaitable[Any]], role: Role
 ) -> Callable[..., Any]:
     async def serve(request: Request, **names: str) -> None:
-        async with clients.as_reader() if role is Role.READER else clients.cluster(request) as cluster:
+        async with clients.as_viewer(request) if role is Role.READER else clients.cluster(request) as cluster:
             applications = {one.name: one for one in await cluster.applications() if not one.trial}
             models = {one.model: one for one in await cluster.models()}
             found = await work(_Manager(cluster, request, applications, models, service.check_alias), **names)

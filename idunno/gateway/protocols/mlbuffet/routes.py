@@ -88,12 +88,12 @@ class WrongInput(InvalidArgument):
 def routes(service: InferenceService, clients: UserClients) -> Iterator[HttpRoute]:
     inferrer, action = Inferrer(service, clients), clients.action
     yield from inferrer.common_routes()
-    yield HttpRoute("GET", "/help", lambda request: request.respond(HELP, kind=TEXT), early=True)
-    yield HttpRoute("POST", "/api/test/sendtomodelhost", action(inferrer.test_with_data))
-    yield HttpRoute("GET", "/api/v1/updatemodels", respond)  # every node follows all changes by itself
-    yield HttpRoute("GET", "/api/v1/models", inferrer.names, allow=FOR_CALLERS)
-    yield HttpRoute("GET", "/api/v1/models/information", action(inferrer.descriptions))
-    yield HttpRoute("GET", "/api/v1/models/{name}", inferrer.show)
+    yield HttpRoute("GET", "/help", lambda request: request.respond(HELP, kind=TEXT), Role.READER, early=True)
+    yield HttpRoute("POST", "/api/test/sendtomodelhost", action(inferrer.test_with_data), Role.READER)
+    yield HttpRoute("GET", "/api/v1/updatemodels", respond, Role.READER)  # every node follows all changes by itself
+    yield HttpRoute("GET", "/api/v1/models", inferrer.names, Role.READER, allow=FOR_CALLERS)
+    yield HttpRoute("GET", "/api/v1/models/information", action(inferrer.descriptions), Role.READER)
+    yield HttpRoute("GET", "/api/v1/models/{name}", inferrer.show, Role.READER)
     yield HttpRoute("PUT", "/api/v1/models/{name}", action(inferrer.upload), Role.USER)
     yield HttpRoute("POST", "/api/v1/models/{name}", action(inferrer.describe), Role.USER)
     yield HttpRoute("DELETE", "/api/v1/models/{name}", action(inferrer.delete), Role.USER)
@@ -113,10 +113,10 @@ class Inferrer:
     def common_routes(self) -> Iterator[HttpRoute]:
         """Those that MLBuffet 2 has too."""
         yield liveness("/", lambda request: respond(request, GREETING))
-        yield HttpRoute("GET", "/api/test", self.test)
+        yield HttpRoute("GET", "/api/test", self.test, Role.READER)
         for method in ("GET", "POST"):
             yield HttpRoute(method, "/api/v1/models/{name}/prediction", self.predict, Role.USER, allow=FOR_PREDICT)
-            yield HttpRoute(method, "/metrics", self.metrics, early=True, allow=FOR_METRICS)
+            yield HttpRoute(method, "/metrics", self.metrics, Role.READER, early=True, allow=FOR_METRICS)
 
     def test(self, request: Request) -> None:
         self._counts["test_request_operations_total"] += 1
@@ -163,7 +163,7 @@ class Inferrer:
 
     async def descriptions(self, request: Request) -> None:
         self._service.check_caught_up()
-        async with self._clients.as_reader() as cluster:
+        async with self._clients.as_viewer(request) as cluster:
             names = [info.model for info in await cluster.models()]
             found = [{"description": await _description(cluster, name), "model": name} for name in sorted(names)]
         respond(request, model_list=found)
@@ -181,7 +181,7 @@ class Inferrer:
             await downloads.download(request, cluster, await downloads.stored_model(cluster, self._found(name), number))
 
     async def _show(self, request: Request, model: str) -> None:
-        async with self._clients.as_reader() as cluster:
+        async with self._clients.as_viewer(request) as cluster:
             signature, summary = await cluster.signature(model), await _description(cluster, model)
         first_input, outputs = signature.inputs[0], signature.outputs
         respond(

@@ -71,14 +71,18 @@ found[0].rename(found[0].with_name({expected!r}))
 def routes(service: InferenceService, clients: UserClients) -> Iterator[HttpRoute]:
     tags, action = Tags(service, clients), clients.action
     yield from tags.common_routes()
-    yield HttpRoute("GET", "/help", lambda request: request.respond(HELP, kind=TEXT), early=True)
+    yield HttpRoute("GET", "/help", lambda request: request.respond(HELP, kind=TEXT), Role.READER, early=True)
     yield HttpRoute(
-        "GET", "/api/v1/models", lambda request: tags.names(request, "Tag list provided"), allow=FOR_CALLERS
+        "GET",
+        "/api/v1/models",
+        lambda request: tags.names(request, "Tag list provided"),
+        Role.READER,
+        allow=FOR_CALLERS,
     )
-    yield HttpRoute("GET", "/api/v1/models/{name}", action(tags.download))
+    yield HttpRoute("GET", "/api/v1/models/{name}", action(tags.download), Role.READER)
     yield HttpRoute("POST", "/api/v1/models/{name}", action(tags.add_version), Role.USER)
     yield HttpRoute("DELETE", "/api/v1/models/{name}", action(tags.remove), Role.USER)
-    yield HttpRoute("GET", "/api/v1/models/{name}/information", action(tags.versions))
+    yield HttpRoute("GET", "/api/v1/models/{name}/information", action(tags.versions), Role.READER)
     yield HttpRoute("POST", "/api/v1/models/{name}/default", action(tags.set_default), Role.USER)
     yield HttpRoute("POST", "/api/v1/train/{name}/{written}", action(tags.train_file), Role.USER)
 

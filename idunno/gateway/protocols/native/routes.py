@@ -41,11 +41,11 @@ class NativeRoutes:
         self._service = service
 
     def routes(self) -> Iterator[HttpRoute]:
-        yield HttpRoute("GET", "/", self.index)
-        yield HttpRoute("GET", "/models", self.list, allow=FOR_CALLERS)
-        yield HttpRoute("GET", "/models/{model}", self.model, allow=FOR_CALLERS)
+        yield HttpRoute("GET", "/", self.index, Role.READER)
+        yield HttpRoute("GET", "/models", self.list, Role.READER, allow=FOR_CALLERS)
+        yield HttpRoute("GET", "/models/{model}", self.model, Role.READER, allow=FOR_CALLERS)
         yield HttpRoute("POST", "/models/{model}", self.predict, Role.USER, allow=FOR_PREDICT)
-        yield HttpRoute("GET", "/metrics", self.metrics, early=True, allow=FOR_METRICS)
+        yield HttpRoute("GET", "/metrics", self.metrics, Role.READER, early=True, allow=FOR_METRICS)
         yield from self.health_routes()
 
     def health_routes(self) -> Iterator[HttpRoute]:

@@ -65,18 +65,18 @@ class OipRoutes:
         request.respond_json(document)
 
     def routes(self) -> Iterator[HttpRoute]:
-        yield HttpRoute("GET", "/v2", self.server, early=True, allow=FOR_CALLERS)
+        yield HttpRoute("GET", "/v2", self.server, Role.READER, early=True, allow=FOR_CALLERS)
         yield liveness("/v2/health/live", self.live)
         yield HttpRoute("GET", "/v2/health/ready", self.ready, Role.ANYONE)
-        yield HttpRoute("GET", "/v2/models", self.models, allow=FOR_CALLERS)
-        yield HttpRoute("GET", "/v2/models/stats", self.all_statistics, allow=FOR_METRICS)
+        yield HttpRoute("GET", "/v2/models", self.models, Role.READER, allow=FOR_CALLERS)
+        yield HttpRoute("GET", "/v2/models/stats", self.all_statistics, Role.READER, allow=FOR_METRICS)
         for model in ("/v2/models/{model}", "/v2/models/{model}/versions/{version}"):
-            yield HttpRoute("GET", model, self.model, allow=FOR_CALLERS)
-            yield HttpRoute("GET", f"{model}/ready", self.model_ready, allow=FOR_CALLERS)
+            yield HttpRoute("GET", model, self.model, Role.READER, allow=FOR_CALLERS)
+            yield HttpRoute("GET", f"{model}/ready", self.model_ready, Role.READER, allow=FOR_CALLERS)
             yield HttpRoute("POST", f"{model}/infer", self.infer, Role.USER, allow=FOR_PREDICT)
-            yield HttpRoute("GET", f"{model}/stats", self.statistics, allow=FOR_METRICS)
-            yield HttpRoute("GET", f"{model}/config", self.config, allow=FOR_CALLERS)
-        yield HttpRoute("POST", "/v2/repository/index", self.index, allow=FOR_CALLERS)
+            yield HttpRoute("GET", f"{model}/stats", self.statistics, Role.READER, allow=FOR_METRICS)
+            yield HttpRoute("GET", f"{model}/config", self.config, Role.READER, allow=FOR_CALLERS)
+        yield HttpRoute("POST", "/v2/repository/index", self.index, Role.READER, allow=FOR_CALLERS)
 
     # -- the server --------------------------------------------------------------------------------
 

@@ -53,8 +53,8 @@ _read_name: Final = msgspec.json.Decoder(_Named).decode
 
 
 def routes(service: InferenceService) -> Iterator[HttpRoute]:
-    yield HttpRoute("GET", "/v1/models", partial(_list, service=service), allow=FOR_CALLERS)
-    yield HttpRoute("GET", "/v1/models/{model}", partial(_show, service=service), allow=FOR_CALLERS)
+    yield HttpRoute("GET", "/v1/models", partial(_list, service=service), Role.READER, allow=FOR_CALLERS)
+    yield HttpRoute("GET", "/v1/models/{model}", partial(_show, service=service), Role.READER, allow=FOR_CALLERS)
     for api in ENDPOINTS:
         yield HttpRoute("POST", f"/v1/{api}", partial(serve, service=service, api=api), Role.USER, allow=FOR_PREDICT)
     # Cohere's path

@@ -44,7 +44,7 @@ class _Bytes(msgspec.Struct, forbid_unknown_fields=True):
 
 def routes(service: InferenceService, clients: UserClients) -> Iterator[HttpRoute]:
     yield HttpRoute("GET", "/ping", partial(_ping, service=service), Role.ANYONE)
-    yield HttpRoute("GET", "/models", partial(_list, service=service), allow=FOR_CALLERS)
+    yield HttpRoute("GET", "/models", partial(_list, service=service), Role.READER, allow=FOR_CALLERS)
     for method in ("POST", "PUT"):  # the `curl -T` of its manual is a PUT
         for path in ("/predictions/{model}", "/predictions/{model}/{version}"):
             yield HttpRoute(method, path, partial(_predict, service=service), Role.USER, allow=FOR_PREDICT)

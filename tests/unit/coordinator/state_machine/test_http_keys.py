@@ -4,12 +4,13 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, PermissionDenied, Unauthenticated
+from idunno.base.errors import Conflict, Exhausted, IdunnoError, InvalidArgument, PermissionDenied, Unauthenticated
 from idunno.coordinator.backup_file import for_a_report, without_secrets
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.effects import RosterChanged
 from idunno.coordinator.state_machine.schema.key_commands import NoteKeyUse
 from idunno.coordinator.state_machine.state import roster as r
+from idunno.wire.calls import Actor, Role
 from tests.support.state_machine import (
     ADMIN,
     ALICE,
@@ -84,8 +85,50 @@ def test_no_key_lets_anybody_join_and_no_token_is_a_key() -> None:
     for bad in (token("k2", "user"), key("k2", "other"), msgspec.structs.replace(key("k2", "shop"), expires_ms=-5)):
         with pytest.raises(InvalidArgument):
             world.do(c.AddKey(bad, SHOP), ADMIN)
+
+
+def test_a_user_manages_only_keys_in_her_own_name_and_not_by_a_key() -> None:
+    world = World.newest()
+    world.do(c.AddUser(user("alice"), "t-user"), SYSTEM)
+    world.do(c.AddKey(key("k1", "shop"), SHOP), ADMIN)
+    own, login = key("k2", "alice"), msgspec.structs.replace(key("k2", "alice"), role="ci")
+    for command, actor in [
+        (c.AddKey(key("k2", "shop"), SHOP), ALICE),
+        (c.AddKey(own, user("alice", "admin")), ALICE),
+        (c.AddKey(login, msgspec.structs.replace(user("alice"), is_ci=True)), ALICE),
+        (c.AddKey(own, user("alice")), Actor("alice", Role.USER, "k0")),
+        *((c.RevokeToken(other), ALICE) for other in ("k1", "t-node")),
+    ]:
+        with pytest.raises((PermissionDenied, Conflict)):
+            world.do(command, actor)
+    for number in range(r.OWN_KEYS_MAX):
+        world.do(c.AddKey(key(f"own{number}", "alice"), user("alice")), ALICE)
+    with pytest.raises(Exhausted):
+        world.do(c.AddKey(own, user("alice")), ALICE)
+    assert world.do(c.RevokeToken("own0"), ALICE).changed
+    assert world.do(c.AddKey(own, user("alice")), ALICE).changed
+
+
+def test_users_get_keys_only_from_version_12_on() -> None:
+    world = World()
+    world.do(c.RaiseVersion(11), ADMIN)
+    world.do(c.AddUser(user("alice"), "t-user"), SYSTEM)
     with pytest.raises(PermissionDenied):
-        world.do(c.AddKey(key("k2", "alice"), user("alice")), ALICE)
+        world.do(c.AddKey(key("k1", "alice"), user("alice")), ALICE)
+
+
+def test_the_keys_that_ci_has_created_end_with_its_login() -> None:
+    world = World.newest()
+    login = msgspec.structs.replace(key("login", "shop"), role="ci")
+    world.do(c.AddKey(login, msgspec.structs.replace(SHOP, is_ci=True)), ADMIN)
+    world.do(c.AddKey(key("own", "shop"), SHOP), Actor("shop", Role.USER))
+    world.do(c.AddKey(key("given", "shop"), SHOP), ADMIN)
+    world.do(c.RevokeToken("login"), ADMIN)
+    assert [one.token for one in world.machine.roster.tokens() if one.revoked] == ["login", "own"]
+
+
+def test_a_stored_key_names_all_apps_and_a_new_one_none() -> None:
+    assert (key("old", "shop").named, key("new", "shop", names_apps=True).named) == (("*",), ())
 
 
 def test_clusters_of_the_first_release_know_no_keys() -> None:

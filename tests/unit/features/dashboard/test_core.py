@@ -73,7 +73,7 @@ def test_the_history_of_an_earlier_release_opens():
 def test_only_its_owners_and_admins_are_told_why_a_schedule_failed(name, role):
     whole = snapshot(SCENES["calm"], NOW)
     row = msgspec.structs.replace(whole.schedules[0], owner="ana", reason="", last_error="no column age")
-    issue = Attention("soon", "It failed", "Admins can see why.", "idunno schedule ls", schedule=row.name)
+    issue = Attention("soon", "It failed", "It has no column age.", "idunno schedule ls", schedule=row.name)
     seen = seen_by(Actor(name, role), msgspec.structs.replace(whole, attention=[issue], schedules=[row]))
     assert ("no column age" in seen.attention[0].why) == (name in ("root", "ana"))
 
@@ -131,11 +131,12 @@ def test_who_sees_what(name, role, sees):
     assert any(request.error for request in seen.requests) == (name in ("shop", "root"))
 
 
-def test_a_viewer_who_is_not_signed_in_learns_no_broker_of_a_stream():
+def test_only_admins_learn_the_broker_of_a_stream():
     issue = Attention("now", "Stream s is waiting", "There is no broker.", "idunno stream ls", stream="s")
     whole = msgspec.structs.replace(snapshot(SCENES["calm"], NOW), attention=[issue])
     assert b"no broker" not in msgspec.json.encode(seen_by(Actor("", Role.READER), whole))
-    assert msgspec.json.encode(seen_by(Actor("ana", Role.READER), whole)).count(b"no broker") == 2
+    assert b"no broker" not in msgspec.json.encode(seen_by(Actor("ana", Role.READER), whole))
+    assert msgspec.json.encode(seen_by(Actor("root", Role.ADMIN), whole)).count(b"no broker") == 2
 
 
 def test_log_lines_come_newest_first_in_words():

@@ -89,7 +89,8 @@ def test_metrics_count_each_split_and_run_once_and_not_again_after_a_restart(wor
 def test_only_owners_and_admins_see_failed_files_and_schedules(viewer, sees_runs, sees_all):
     shown = seen_by(viewer, snapshot(Scene(), 1.8e9))
     text = msgspec.json.encode(shown).decode()
-    assert ("s3://lake/" in text) == sees_runs
+    assert bool(shown.runs) == sees_runs
+    assert ("s3://lake/" in text) == sees_all
     assert ("part-3.csv" in text) == ("is damaged" in text) == bool(shown.schedules) == sees_all
 
 

@@ -14,6 +14,7 @@ from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.registry import PROTOCOLS
 from idunno.gateway.server import HttpServer
 from idunno.node.directory.config import http_addresses
+from idunno.wire.calls import Role
 from tests.support.fake_models import FakePredictions
 from tests.unit.gateway.transport import Client
 
@@ -25,9 +26,9 @@ def routes(models: InferenceService, user_calls: object) -> Iterator[HttpRoute]:
     def failing(request: Request) -> None:
         raise InvalidArgument("no such moon")
 
-    yield HttpRoute("GET", "/", answer(b"lunar"))  # type: ignore[arg-type]
-    yield HttpRoute("GET", "/metrics", answer(b"moons %d" % len(models.backend.routes)))  # type: ignore[arg-type]
-    yield HttpRoute("POST", "/land", failing)
+    yield HttpRoute("GET", "/", answer(b"lunar"), Role.READER)  # type: ignore[arg-type]
+    yield HttpRoute("GET", "/metrics", answer(b"moons %d" % len(models.backend.routes)), Role.READER)  # type: ignore[arg-type]
+    yield HttpRoute("POST", "/land", failing, Role.READER)
 
 
 def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
