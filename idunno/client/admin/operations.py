@@ -260,27 +260,33 @@ class Operations(Base):
                 )
         return done
 
-    async def leave(self, node: str) -> GoneNode:
+    async def leave(self, node: str, *, yes: bool = False) -> GoneNode:
         """Decommission a node, and wait until its copies are on other nodes.
 
+        It needs `yes` if an app would lose files outside a volume, or get other absolute paths.
         Raises NotFound, Conflict.
 
         >>> (await cluster.leave("n3")).text
         """
-        from idunno.features.discarded.client.endings import before_nodes_end
+        from idunno.client.admin.departures import confirm_leaving
         from idunno.features.stops.client import reporting_kills
 
-        await before_nodes_end(self, log.warning, leaving=node)
+        await confirm_leaving(self, node, await self.members(), yes=yes)
         async with reporting_kills(self, "", log.warning):
             return await self._call(NODE_LEAVE, LeaveNode(node, new_request()), self._deadline(LEAVE_S))
 
-    async def remove(self, node: str) -> GoneNode:
+    async def remove(self, node: str, *, yes: bool = False) -> GoneNode:
         """Remove a node that is permanently down from the cluster.
 
-        Raises NotFound, Conflict (the node is up).
+        It needs `yes` if the node may have the last copy of a file, or holds a volume. Raises
+        NotFound, Conflict (also if the node is up).
 
         >>> await cluster.remove("n3")
         """
+        from idunno.client.admin.departures import confirm_removal
+
+        if not yes:
+            await confirm_removal(self, node, await self.members())
         return await self._call(NODE_REMOVE, RemoveDead(node, new_request()))
 
     async def pause(self, node: str, until: str | datetime | timedelta | None = None) -> NodePause:

@@ -309,6 +309,8 @@ class Dashboard:
 
     async def _deploy(self, request: Request, model: str) -> None:
         """The body is a file, or a form with the files of a folder."""
+        from idunno.client.deploy.request import DeployRequest, Listener
+        from idunno.client.deploy.steps import run_deploy
         from idunno.client.serving.model_files import owner_of
 
         user, args = await self._viewers.user(request, Role.USER), query_of(request)
@@ -325,7 +327,9 @@ class Dashboard:
             files = {name: request.body}
         async with self._clients.cluster_of(user) as cluster, folder_of(files) as folder:
             before = await owner_of(cluster, model)
-            info = await cluster.deploy(model, folder / name, keep_owner=keep_owner == "true")
+            # The form names the owner who would lose the model, and always sends the user's choice.
+            asked = DeployRequest(model, folder / name, keep_owner=keep_owner == "true", may_take="keep_owner" in args)
+            info = await run_deploy(cluster, asked, Listener())
         workers = [worker.node for worker in info.workers if worker.state == "ready"]
         body = {"model": info.model, "version": info.version, "state": info.state, "workers": workers}
         body |= {"owner": info.owner, "previous_owner": before or None}
