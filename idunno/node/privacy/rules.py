@@ -66,7 +66,7 @@ CHECKED_BY_HANDLER: Final = frozenset(
     schedule.accept schedule.add schedule.ls schedule.pause schedule.remove schedule.resume schedule.run
     secret.ls secret.restarts secret.rm secret.seal secret.set
     token.ls token.new-http token.new-limited token.revoke
-    training.cancel training.convert training.get training.ls training.submit
+    training.cancel training.convert training.submit
     volume.copy volume.delete volume.delete-copy volume.get volume.list volume.move volume.path-change
     volume.plan-put volume.put volume.restore
     """.split()  # noqa: SIM905
@@ -164,6 +164,8 @@ RULES: Final[dict[str, Rule]] = {
     "model.versions": _for_owners(views.versions),
     "stats.explain": _shown(views.explanation),
     "stream.ls": _shown(views.streams),
+    "training.get": _shown(views.training),
+    "training.ls": _shown(views.trainings),
 }
 
 

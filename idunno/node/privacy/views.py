@@ -9,9 +9,10 @@ from msgspec.structs import replace
 from idunno.coordinator.api import Attention, StatusResponse
 from idunno.coordinator.state_machine.machine_state import MachineState
 from idunno.coordinator.state_machine.permissions import reading
-from idunno.coordinator.state_machine.schema.team_commands import JOB
+from idunno.coordinator.state_machine.schema.team_commands import USER
 from idunno.features.config.api import StoredConfig
 from idunno.features.streams.api import StreamInfo, StreamList
+from idunno.features.training.api import TrainingResponse, Trainings
 from idunno.models.signature import Signature
 from idunno.scheduler.api.applications import Applications
 from idunno.scheduler.api.calls import Explanation, JobInfo, Jobs, ModelInfo, Models, Outputs, Versions
@@ -29,8 +30,9 @@ class Viewer(NamedTuple):
     def sees(self, model: str) -> bool:
         return reading.sees(self.machine, self.actor, model)
 
-    def sees_job(self, job: JobInfo) -> bool:
-        return self.machine.shares.allows(self.actor, JOB, job.job, job.client)
+    def shares(self, user: str) -> bool:
+        """Whether it is that user, or a co-owner of all that the user owns."""
+        return self.machine.shares.allows(self.actor, USER, user, user)
 
     def reason(self, model: str, reason: str) -> str:
         """Why a model or application waits, unless that may quote an error of another's code."""
@@ -76,7 +78,7 @@ def applications(viewer: Viewer, page: Applications) -> Applications:
 
 
 def job(viewer: Viewer, info: JobInfo) -> JobInfo:
-    if viewer.sees_job(info):
+    if viewer.shares(info.client):
         return replace(info, reason=viewer.reason(info.model, info.reason))
     return replace(info, reason="", note="", dataset=info.dataset and replace(info.dataset, input="", output=""))
 
@@ -87,6 +89,15 @@ def jobs(viewer: Viewer, page: Jobs) -> Jobs:
 
 def outputs(viewer: Viewer, found: Outputs) -> Outputs:
     return replace(found, job=job(viewer, found.job))
+
+
+def training(viewer: Viewer, found: TrainingResponse) -> TrainingResponse:
+    info = found.info
+    return found if viewer.shares(info.owner) else TrainingResponse(replace(info, reason=""))
+
+
+def trainings(viewer: Viewer, listed: Trainings) -> Trainings:
+    return Trainings([training(viewer, TrainingResponse(info)).info for info in listed.trainings])
 
 
 def explanation(viewer: Viewer, found: Explanation) -> Explanation:

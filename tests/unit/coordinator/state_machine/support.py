@@ -5,6 +5,7 @@ from typing import Any
 
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
+from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.coordinator.state_machine.schema import commands as c
@@ -134,6 +135,8 @@ def team_world() -> World:
 
 
 def redeploy(world, actor, runtime="onnx", **more):
-    command = c.Deploy("digits", runtime, FILES, 0, 0, 1_000, 0, 0, (N1,), **more)
+    own = f"models/of-{actor.name}"
+    files = (replace(FILES[0], name=own, version=world.put(own, "digits", actor)),)
+    command = c.Deploy("digits", runtime, files, 0, 0, 1_000, 0, 0, (N1,), **more)
     version = world.do(command, actor, f"r{len(world.log)}").version
     world.do(c.ReportWorker("digits", version, N1), SYSTEM)

@@ -30,7 +30,7 @@ def deploy(world, needs, stored_by=ALICE, **more) -> c.Deploy:
 
 @pytest.mark.parametrize(("actor", "stored_by"), [(ALICE, ALICE), (ALICE, ADMIN), (ADMIN, ALICE)])
 def test_a_user_gets_no_file_onto_a_gpu(world, actor, stored_by) -> None:
-    with pytest.raises(PermissionDenied, match="GPU"):
+    with pytest.raises(PermissionDenied, match=r"GPU|private"):
         world.do(deploy(world, ON_GPU, stored_by), actor)
 
 

@@ -7,6 +7,7 @@ import pytest
 from idunno.base.errors import Conflict, InvalidArgument, NotFound, PermissionDenied
 from idunno.coordinator.alias_owners import check_aliases
 from idunno.coordinator.state_machine.ownership import code_owners, family, unaccepted_owners
+from idunno.coordinator.state_machine.permissions.reading import may_read, may_read_block
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
 from idunno.coordinator.state_machine.schema.records import deployer_of
@@ -121,14 +122,35 @@ def test_co_owners_put_leaves_a_file_to_its_owner(world):
     assert is_denied(world, small("q", "notes"), CAROL)
 
 
+def readers(world, name):
+    """Those who may read the file, which must be those who may read its block."""
+    by_name = [one for one in (ALICE, BOB, CAROL) if may_read(name, one, world.machine)]
+    assert all(may_read_block(block(name).block, one, world.machine) for one in by_name)
+    assert world.machine.recount() == world.machine.references
+    return by_name
+
+
+def test_a_file_is_private_until_its_prefix_is_shared_or_it_is_transferred(world):
+    for name in ("team/a/1", "teams/2", "one"):
+        world.put(name, name)
+    world.put("team/bobs", "team/bobs", BOB)
+    assert not may_read_block(block("one").block, CAROL, world.machine)
+    world.do(Share((("file", "team/"), ("file", "one")), "alice", "carol"))
+    assert readers(world, "team/a/1") == readers(world, "one") == [ALICE, CAROL]
+    assert (readers(world, "teams/2"), readers(world, "team/bobs")) == ([ALICE], [BOB])
+    assert is_denied(world, Share((("file", "teams/"),), "alice", "carol"), CAROL)
+    world.do(Transfer((("file", "one"),), "alice", "bob"))
+    assert readers(world, "one") == [BOB]
+    assert not may_read_block(block("one").block, ALICE, world.machine)
+
+
 def test_finished_job_moves_with_the_right_to_its_blocks(world):
     world.planned(4, 4)
     command = Transfer((("job", "job1"),), "alice", "bob")
     assert not world.do(command).changed
     world.do(c.CancelJob("job1"))
     world.do(command)
-    readers = [name for name in ("alice", "bob") if world.machine.references.is_readable_by(block("job1").block, name)]
-    assert readers == ["bob"]
+    assert [may_read_block(block("job1").block, one, world.machine) for one in (ALICE, BOB)] == [False, True]
     assert world.machine.ledger.newest(9, "bob") == ["job1"]
     world.do(c.ForgetJob("job1"), BOB)
 

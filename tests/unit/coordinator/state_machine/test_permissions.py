@@ -11,6 +11,7 @@ from idunno.base.errors import Conflict, PermissionDenied
 from idunno.base.ids import NodeId
 from idunno.coordinator import api, messages
 from idunno.coordinator.state_machine import permissions
+from idunno.coordinator.state_machine.permissions.reading import may_read
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import ModelFile
@@ -74,6 +75,7 @@ def test_row(row: list[str]) -> None:
     ):
         expected = {
             "no": (False, False),
+            "own keys": (False, False),  # those of these commands are of neither
             "own": (True, False),
             "owner": (True, False),
             "yes": (True, True),
@@ -175,21 +177,29 @@ def test_the_files_of_a_job_are_its_clients_to_read_and_to_use() -> None:
     world.do(done("job1", 0, 4), SYSTEM)
     machine = world.machine
     for job, name in (("mine", ".idunno/jobs/job1/input"), ("mine-2", output_name("job1", 0))):
-        may = {actor.name: permissions.may_read(name, actor, machine) for actor in (ALICE, BOB, READER, ADMIN, SYSTEM)}
-        assert may == {"alice": True, "bob": False, "rita": True, "root": True, N1: True}
+        may = {actor.name: may_read(name, actor, machine) for actor in (ALICE, BOB, READER, ADMIN, SYSTEM)}
+        assert may == {"alice": True, "bob": False, "rita": False, "root": True, N1: True}
         size, blocks = machine.namespace.latest(name).size, machine.namespace.latest(name).blocks
         commands: list[c.Command] = [
             c.SubmitJob(job, "digits", name, 1, "lines"),
             c.Deploy("mine", "onnx", (ModelFile("m.onnx", name, 1, size, blocks),), 0, 0, 1_000, 0, 0, ()),
         ]
         for command in commands:
-            with pytest.raises(PermissionDenied, match="another user's job"):
+            with pytest.raises(PermissionDenied):
                 world.do(command, BOB)
             world.do(command, ALICE)
         world.do(c.Undeploy("mine"), ALICE)
         world.do(c.CancelJob(job), ALICE)
         world.do(c.ForgetJob(job), ALICE)
-    assert permissions.may_read("file", BOB, machine)
+
+
+def test_an_old_log_applies_as_it_did_but_no_leader_proposes_such_a_read() -> None:
+    world = World()
+    world.deployed()
+    command = c.SubmitJob("job1", "digits", "file", world.put("file"), "lines")
+    with pytest.raises(PermissionDenied):
+        permissions.check_proposal(command, BOB, world.machine)
+    assert world.do(command, BOB).changed
 
 
 def test_nobody_takes_a_jobs_id_with_the_input_in_it() -> None:
@@ -211,4 +221,4 @@ def test_a_call_for_admins_is_for_those_that_its_row_names(row: list[str]) -> No
 
 def test_every_call_for_admins_has_a_row() -> None:
     for_admins = [name for name, method in METHODS.items() if method.access is Role.ADMIN]
-    assert [row[0] for row in rows("call")[1:]] == for_admins
+    assert [row[0] for row in rows("call")[1:] if row[2] == "no"] == for_admins

@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from idunno.coordinator.state_machine.permissions.reading import may_read
+from idunno.coordinator.state_machine.permissions.reading import may_read, may_read_block
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.names import tracking_name
 from idunno.features.accuracy.api import Tracking
@@ -35,7 +35,7 @@ def test_only_admins_read_them(actor, may):
     world = World.newest()
     world.put(NAME, "secret", SYSTEM)
     assert may_read(NAME, actor, world.machine) is may
-    assert not world.machine.references.is_readable_by(block("secret").block, ALICE.name)
+    assert not may_read_block(block("secret").block, ALICE, world.machine)
 
 
 def test_undeploying_ends_the_tracking():
