@@ -33,7 +33,7 @@ def cluster(tmp_path_factory):
         for name in ("shop", "blog"):
             cluster.look("config", name, "--host", f"{name}.idunno.test")
             cluster.look("deploy", name, str(folder), "--web", "app:app")
-        cluster.key = cluster.json("token", "new", "--http", "boss", "--role", "admin")["token"]
+        cluster.key = cluster.json("token", "new", "--http", "boss", "--role", "admin", "--model", "*")["token"]
         yield cluster
 
 

@@ -202,7 +202,7 @@ def a_rule_rolls_a_broken_canary_back(team):
 
 
 def a_colleague_leaves(team):
-    team.admin.revoke_user("ada", keep_name=True)
+    team.admin.revoke_user("ada", yes=True)
     team.bea.deploy("linear", team.linear, example=ROWS, workers=1)
     moved = team.admin.transfer(all_of="ada", to="bea")
     assert (moved.models, moved.applications, moved.schedules) == (["linear"], ["churn"], ["nightly"])

@@ -133,10 +133,9 @@ def test_the_results_of_another_users_job_are_forbidden(team):
 def test_names_stay_taken_after_a_repeated_revoke_and_after_a_restore(team, tmp_path):
     team.alice.put(b"text", "notes")
     log_in(team, "carol").close()
-    changes = [team.admin.revoke_user("carol", keep_name=True) for _ in range(2)]
-    assert [(one.changed, one.released) for one in changes] == [(True, False), (False, False)]
+    changes = [team.admin.revoke_user("carol") for _ in range(2)]
+    assert [one.changed for one in changes] == [True, False]
     team.admin.snapshot(tmp_path / "backup", with_files=True)
-    assert team.json("users", "revoke", "carol")["released"]
     with Cluster(1) as new:
         new.down()
         restored = new.json("restore", str(tmp_path / "backup"))

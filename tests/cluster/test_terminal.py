@@ -112,7 +112,7 @@ ANY_CLUSTER = [
     table("network ls", "{unique} +443,5432"),
     Step("network revoke {unique}", "has no ports"),
     Step("users revoke {unique}", "{unique} revoked"),
-    Step("users revoke {unique}", r"(?s)owns nothing.*{unique} released", dialog=((r"\[y/N\]", "y\r"),)),
+    Step("users revoke {unique}", "{unique} is revoked already"),
     Step("token revoke {token_id}", "{token_id} revoked"),
     Step("service install --user --units units", r"units/.*n2.*\.service"),
     Step("service uninstall --user --units units", r"units/.*n2.*\.service"),

@@ -80,7 +80,7 @@ def test_a_page_takes_an_upload(cluster, page, name, tmp_path):
     check_upload(page, f"http://{name}.localhost:{port}/", file, 70_000_000)
 
     cluster.command("config", name, "--host", f"{name}.idunno.test")
-    key = cluster.json("token", "new", "--http", name)["token"]
+    key = cluster.json("token", "new", "--http", name, "--model", name)["token"]
     assert (
         requests.get(f"http://127.0.0.1:{port}/", headers={"Host": f"{name}.idunno.test"}, timeout=60).status_code
         == 401

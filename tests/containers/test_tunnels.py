@@ -15,7 +15,7 @@ def test_tunnels_work_until_their_key_or_process_ends(cluster, tmp_path):
     dockerfile = f"FROM {small_python_image()}\nCOPY server.py .\nCMD python server.py $PORT\n"
     write_files(tmp_path, {"Dockerfile": dockerfile, "server.py": Path(server.__file__).read_text()})
     cluster.command("deploy", "live", str(tmp_path), "--container", timeout_s=300)
-    ports, key = ports_of(cluster, "live"), cluster.json("token", "new", "--http", "live")
+    ports, key = ports_of(cluster, "live"), cluster.json("token", "new", "--http", "live", "--model", "live")
     assert upload(ports.holder, "/web/live/", 70, is_chunked=True) == (200, checksum(70))
     assert upload(ports.other, "/web/live/", 70, Expect="100-continue") == (200, checksum(70))
 

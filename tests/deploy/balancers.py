@@ -108,7 +108,7 @@ class Client:
 class Site:
     def __init__(self, cluster, folder):
         self.cluster, self.folder, self.ca_file = cluster, folder, folder / "ca.pem"
-        self.key = cluster.json("token", "new", "--http", "shop")["token"]
+        self.key = cluster.json("token", "new", "--http", "shop", "--model", "*")["token"]
         ca_pem, ca_key = ((cluster.directory / "n1" / name).read_bytes() for name in ("ca.pem", "ca.key"))
         self.ca_file.write_bytes(ca_pem)
         key, csr = certificates.make_key_and_csr("site")

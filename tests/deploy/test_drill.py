@@ -148,7 +148,7 @@ def test_only_the_restart_of_the_database_fails_requests(drill, tmp_path, health
         ada.set_config("shop", env={"THRESHOLD": "0.4"})
         cluster.look("owner", "transfer", "--all-of", "ada", "--to", "bea")
         load.expect(release=2, threshold=0.4)
-        cluster.look("users", "revoke", "ada", "--keep-name")
+        cluster.look("users", "revoke", "ada", "--yes")
         load.expect(release=2, threshold=0.4)
         with pytest.raises(idunno.ModelFailed, match="/health"):
             bea.deploy("shop", project(3, health="1 / 0"))

@@ -27,7 +27,7 @@ class DomainNode(CheckoutNode):
 
     def deploy(self) -> None:
         set_domain(self, self.directory, self.https_port, self.https_port + 1)
-        self.key = self.json("token", "new", "--http", "bench", "--rate", "1000000")["token"]
+        self.key = self.json("token", "new", "--http", "bench", "--model", "*", "--rate", "1000000")["token"]
 
     def deploy_app(self, name: str, source: str) -> Path:
         """A sandboxed app of one process, which the source calls `app`. Returns its folder."""

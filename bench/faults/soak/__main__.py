@@ -86,7 +86,7 @@ class Soak:
         first.start()
         until((first.directory / "node.sock").exists, "the first node")
         new_token = partial(first.run, "token", "new", "--role", "admin", "--cluster", first.directory)
-        self.clients.key = new_token("--http", "soak")["token"]
+        self.clients.key = new_token("--http", "soak", "--model", "*")["token"]
         for host in others:
             host.create("join", first.address, "--token", token)
             if host.name in loads.Placed.NODES:

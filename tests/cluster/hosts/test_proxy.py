@@ -66,7 +66,7 @@ def test_the_advice_for_an_unknown_name_lets_in_only_callers_with_a_key(site):
     assert status == 403
     a.restart_with(advice(refusal, "http_require_keys"), f'{advice(refusal, "http_names")} = "{NAME}"')
     a.run(advice(refusal, "idunno config", NAME="shop", HOST="shop.example.com"))
-    key = a.run("idunno token new --http ben")
+    key = a.run("idunno token new --http ben --model shop")
     for host, path in ((NAME, "/web/shop/"), (NAME, "/models"), ("localhost", "/models"), ("shop.example.com", "/")):
         assert get(laptop, path, host=host)[0] == 401
         assert get(laptop, path, f"Authorization: Bearer {key}", host=host)[0] == 200
@@ -94,7 +94,7 @@ def test_a_served_stranger_is_reported_until_the_setting_is_written_out(site):
 
 def test_a_revoked_key_ends_the_stream_of_a_sandboxed_app(site):
     a, _ = site
-    key = json.loads(a.run("idunno token new --http ben --json"))
+    key = json.loads(a.run("idunno token new --http ben --model shop --json"))
     with a.call(Wire, 8000, "GET /web/shop/endless", {"X-API-Key": key["token"]}) as stream:
         assert stream.response()[0] == 200
         assert not stream.has_ended()

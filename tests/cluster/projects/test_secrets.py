@@ -183,7 +183,7 @@ def test_processes_end_with_their_right(cluster, admin, project):
         ana.set_secret("TOKEN", "second")
     output = until(output_if_ready, "the model's return")
     assert output["token"] == "second"
-    cluster.look("users", "revoke", "ana")
+    cluster.look("users", "revoke", "ana", "--yes")
     ends(output["pid"])
     with pytest.raises(idunno.IdunnoError, match="revoked"):
         ask(admin, "hers")

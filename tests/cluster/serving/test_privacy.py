@@ -30,7 +30,7 @@ MARK = "Zq7private"
 FILES = {
     "good.py": f"KEY = '{MARK}'\ndef predict(batch: list[str]):\n    print(batch)\n    return batch\n",
     "broken.py": "import os\nraise RuntimeError(os.environ['PASSWORD'])\ndef predict(batch): ...\n",
-    "site.py": "def app(environ, start):\n    start('200 OK', [])\n    return [b'welcome']\n",
+    "shop.py": "def application(environ, start_response):\n    start_response('200 OK', [])\n    return [b'hi']\n",
     "rows.jsonl": f'"{MARK}"\n',
 }
 OF_MODELS = {
@@ -67,7 +67,7 @@ def cluster(tmp_path_factory):
     with cluster, ExitStack() as stack:
         cluster.users = {name: stack.enter_context(log_in(cluster, name)) for name in ("ada", "bob", "cy")}
         ada, cluster.admin = cluster.users["ada"], stack.enter_context(idunno.connect(cluster.directory / "n1"))
-        ada.deploy("site", folder / "site.py")
+        ada.deploy("site", folder / "shop.py")
         ada.deploy("good", folder / "good.py", env={"PASSWORD": MARK})
         with suppress(IdunnoError):
             ada.deploy("broken", folder / "broken.py", env={"PASSWORD": MARK})

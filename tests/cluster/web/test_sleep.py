@@ -33,7 +33,7 @@ def test_an_app_with_a_volume_sleeps_and_only_an_accepted_request_wakes_it(clust
     (tmp_path / "main.py").write_text(APP)
     cluster.look("config", "notes", "--volume", "data", "--sleep-after", "1s")
     cluster.look("deploy", "notes", str(tmp_path), "--web", "main:app")
-    key = cluster.json("token", "new", "--http", "ada", "--role", "admin")["token"]
+    key = cluster.json("token", "new", "--http", "ada", "--role", "admin", "--model", "*")["token"]
     address = until(lambda: cluster.members()[0]["http"], "the HTTP address")
 
     def add(note, key):

@@ -136,7 +136,7 @@ class Stage:
         self._headers, self._stored = {}, {}
 
     def prepare(self, redirect_port):
-        key = self.cluster.json("token", "new", "--http", "transfers")["token"]
+        key = self.cluster.json("token", "new", "--http", "transfers", "--model", "*")["token"]
         self._headers = {"authorization": f"Bearer {key}"}
         links = [f"--link={name}:{LINK_PORT}" for name in ("app", "box", "model")]
         for caller in CALLERS:
