@@ -30,23 +30,25 @@ MARK = "Zq7private"
 FILES = {
     "good.py": f"KEY = '{MARK}'\ndef predict(batch: list[str]):\n    print(batch)\n    return batch\n",
     "broken.py": "import os\nraise RuntimeError(os.environ['PASSWORD'])\ndef predict(batch): ...\n",
-    "shop.py": "def application(environ, start_response):\n    start_response('200 OK', [])\n    return [b'hi']\n",
+    "shop.py": "from flask import Flask\napp = Flask(__name__)\n@app.get('/')\ndef index():\n    return 'hi'\n",
     "rows.jsonl": f'"{MARK}"\n',
 }
 OF_MODELS = {
     "GET /models",
     "GET /models/{model}",
     "GET /api/snapshot",
+    "GET /api/events",
     "GET /api/models/{model}/log",
     "GET /api/models/{model}/settings",
     "POST /v2/repository/index",
+    "GET /api/v1/models/{name}",
     "GET /api/v1/modelService",
     "GET /api/v1/modelService/{key}",
     "GET /api/v1/modelService/fetchByModelId/{key}",
     "POST /api/v1/model/build",
     "POST /api/v1/model/buildByName",
 }
-OF_JOBS = {"GET /jobs/{job}", "GET /api/jobs/{job}", "GET /api/jobs/{job}/results"}
+OF_JOBS = {"GET /api/jobs/{job}", "GET /api/jobs/{job}/results"}
 PRIVATE = {
     **dict.fromkeys(("nobody", "reader", "bob"), frozenset()),
     "cy": OF_MODELS,
