@@ -154,5 +154,5 @@ def test_a_kept_log_outlasts_a_restart_but_not_an_undeploy(cluster, tmp_path):
     cluster.look("dump", str(tmp_path / "dump.zip"))
     with zipfile.ZipFile(tmp_path / "dump.zip") as dump:
         assert not any(b"chatter" in dump.read(name) or PATH.encode() in dump.read(name) for name in dump.namelist())
-    cluster.command("undeploy", "shop")
+    cluster.command("undeploy", "shop", "--yes")
     until(lambda: not stored(cluster), "the end of the files")

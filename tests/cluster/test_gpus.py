@@ -58,7 +58,7 @@ def test_an_onnx_model_answers_as_on_the_cpu_and_shows_its_device(cluster, tmp_p
     missing, *others = map(json.loads, (tmp_path / "out.jsonl").read_text().splitlines())
     assert "missing or infinite" in missing["error"]
     np.testing.assert_allclose([row["output"] for row in others], expected[1:], atol=1e-5)
-    cluster.look("undeploy", "tiny")
+    cluster.look("undeploy", "tiny", "--yes")
 
 
 def test_a_computed_index_is_checked_by_the_cpu_or_has_a_warning(cluster, tmp_path):
@@ -76,7 +76,7 @@ def test_a_computed_index_is_checked_by_the_cpu_or_has_a_warning(cluster, tmp_pa
     with pytest.raises(idunno.IdunnoError, match="out of data bounds"):
         cluster.client.predict("ids", [[7, 2]])
     assert cluster.client.signature("ids").devices["n1"].unchecked_lookups == 1  # the one without a name
-    cluster.look("undeploy", "ids")
+    cluster.look("undeploy", "ids", "--yes")
 
 
 def test_an_encoder_answers_as_on_the_cpu(cluster, tmp_path):
@@ -89,7 +89,7 @@ def test_an_encoder_answers_as_on_the_cpu(cluster, tmp_path):
     )
     assert not MAIN_WORK.search(cluster.client.signature("gpu").devices["n1"].left_to_cpu)
     assert not cluster.client.signature("cpu").devices
-    cluster.look("undeploy", "gpu")
+    cluster.look("undeploy", "gpu", "--yes")
 
 
 @pytest.mark.parametrize(

@@ -81,7 +81,7 @@ def test_backup_needs_no_input_that_is_or_will_be_dropped(cluster, client, tmp_p
     finished = client.infer("echo", [{"x": row} for row in range(2_000)]).wait()
     cluster.command("pause", "n1")
     waiting = client.infer("echo", [{"y": row} for row in range(2_000)])
-    backup = client.snapshot(tmp_path / "backup", with_files=True)
+    backup = client.snapshot(tmp_path / "backup")
     cluster.command("resume", "n1")
     for job in (finished, waiting.wait()):
         client.forget(job.job)

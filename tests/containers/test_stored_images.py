@@ -136,7 +136,7 @@ def test_a_restored_cluster_serves_the_image(engine, tmp_path):
     backup, address = str(tmp_path / "backup"), f"127.0.0.1:{free_ports(1)}"
     with Cluster(1) as old:
         old.command("deploy", "kept", saved(engine, tmp_path, "old"))
-        old.command("snapshot", backup, "--with-files")
+        old.command("snapshot", backup)
     new = Cluster(1)
     new.configure("n1", http=address)
     with new:
@@ -150,7 +150,7 @@ def test_a_deploy_after_a_restore_without_files_sends_the_layers_again(engine, t
     backup, image = str(tmp_path / "backup"), saved(engine, tmp_path, "new")
     with Cluster(1) as old:
         old.command("deploy", "lost", image)
-        old.command("snapshot", backup)
+        old.command("snapshot", backup, "--metadata-only")
     with Cluster(1) as new:
         new.down()
         new.command("restore", backup)

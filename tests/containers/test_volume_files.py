@@ -105,7 +105,7 @@ def test_a_paused_container_ends_with_its_node_and_its_files_move_and_are_purged
             "flock", "--wait=60", f"{CLUSTER}/{'/'.join(old.parts[-3:])}/lock", "test", "!", "-e", f"/proc/{server.pid}"
         )
         machine.idunno("up")
-        machine.idunno("volume", "move", "m")
+        machine.idunno("volume", "move", "m", "--yes")
         until(lambda: not old.exists(), "the removal of the old folder")
         starts = app.files()["data/starts"]
         machine.idunno("restart", "m")

@@ -130,7 +130,7 @@ class LibraryDrill(Drill):
                 self.cluster.command("volume", "get", "notes", str(saved), "--copy", str(copy["number"]))
 
     def delete(self):
-        self.cluster.command("undeploy", "notes", "--delete-volume")
+        self.cluster.command("undeploy", "notes", "--delete-volume", "--yes")
 
     def call(self, path, body=None):
         with urllib.request.urlopen(f"http://{self.addresses['n1']}{path}", body, timeout=120) as response:

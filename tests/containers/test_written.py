@@ -58,7 +58,7 @@ def deploy(cluster: Cluster, gateway: str, tmp_path: Path) -> Iterator[Deploy]:
 
     yield run
     with suppress(CommandFailed):  # its build has failed
-        cluster.command("undeploy", NAME)
+        cluster.command("undeploy", NAME, "--yes")
 
 
 DJANGO = {

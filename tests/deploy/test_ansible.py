@@ -257,7 +257,7 @@ class TestOneCluster:
         for host in site.hosts.values():
             with authority.trust().wrap_socket(site.network.connect(host.address, 443), server_hostname="ml.test"):
                 assert not host.sudo("find", "/tmp", "-name", "key")
-        site.hosts["a"].idunno("domain", "unset")
+        site.hosts["a"].idunno("domain", "unset", "--yes")
 
     def test_a_wrong_inventory_restarts_nothing(self, site):
         with site.restarting(""):
@@ -324,7 +324,7 @@ class TestOneCluster:
             assert changed(site.play(order="dabc")) == {"d"}
         site.hosts["a"].sudo("sh", "-c", f"systemctl stop idunno && rm -r {NODE}")
         assert "idunno remove a" in site.play(fails=True)
-        site.hosts["b"].idunno("remove", "a")
+        site.hosts["b"].idunno("remove", "a", "--yes")
         site.play()
         assert set(site.members("id")) == set("abcd")
 

@@ -38,7 +38,7 @@ def folder(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     yield
     for model in cluster.json("models"):  # the next one has the memory for itself
         if model["state"] == "deployed":
-            cluster.command("undeploy", model["model"])
+            cluster.command("undeploy", model["model"], "--yes")
 
 
 def furthest(ours: Any, theirs: Any) -> float:

@@ -58,7 +58,7 @@ def client(cluster, tiny):
     cluster.command("deploy", "whisper", str(tiny), timeout_s=600)
     with openai.OpenAI(base_url=f"http://{cluster.up()['members'][0]['http']}/v1", api_key="unused") as client:
         yield client
-    cluster.command("undeploy", "whisper")
+    cluster.command("undeploy", "whisper", "--yes")
 
 
 def transcribe(client, file, **fields):

@@ -95,7 +95,7 @@ class Servers:
 
         if model != self._current:
             if self._current:
-                self.cluster.look("undeploy", self._current)
+                self.cluster.look("undeploy", self._current, "--yes")
             self._current = model
             self._app.mount(f"/models/{model}", scoring_server.init(mlflow.pyfunc.load_model(str(self.folder / model))))
             (self.folder / model / "requirements.txt").write_text("")  # the nodes' own packages

@@ -41,7 +41,7 @@ class Volume(Load):
 
     def move(self) -> None:
         self.holders = set(Placed.NODES)
-        self.holders = {self.clients.command("volume", "move", "notes")["node"]}
+        self.holders = {self.clients.command("volume", "move", "notes", "--yes")["node"]}
 
     def step(self, turn: int) -> None:
         with self.needing_holder():

@@ -363,7 +363,7 @@ def _restored(response: dict[str, Any]) -> None:
 @click.argument("file", type=LOCAL)
 def dump(file: str) -> None:
     """Write the state of all reachable nodes to FILE, a zip for a bug report. It contains names,
-    but no file contents or keys.
+    but no file contents, keys, values of variables or errors of users' code.
 
     This is not a backup: use `idunno snapshot`.
     """

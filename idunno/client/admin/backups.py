@@ -1,4 +1,4 @@
-# `snapshot`: writes a cluster with all blocks to an archive (archive.py), or its metadata to a file.
+# `snapshot`: writes a whole cluster to an archive (archive.py), or only its metadata to a file.
 #
 # Rule 1: the file is written atomically, and no other user may read it (0600).
 # Rule 2: keys are encrypted in this process. The passphrase never leaves it, and the keys never

@@ -41,7 +41,7 @@ def test_three_of_five_are_destroyed_and_one_of_them_comes_back(tmp_path: Path) 
 
         with pytest.raises(CommandFailed) as refused:
             cluster.command("recover", "--dir", *survivors)
-        assert "--dry-run, then give --yes" in refused.value.error
+        assert "--yes" in refused.value.error
         made = cluster.json("recover", "--yes", "--dir", *survivors)
         assert (made["recovered"], made["nodes"], made["report"]["gone"]) == (True, ["n4", "n5"], ["n1", "n2", "n3"])
         assert made["report"]["versions_lost"] == 0

@@ -31,7 +31,7 @@ def test_a_backup_is_restored_into_a_new_cluster_and_the_old_node_brings_the_blo
         until(lambda: listens(old), "the first node")
         for name in ("small", "large", "large"):
             cluster.json("put", str(tmp_path / name), f"files/{name}", where=str(old))
-        taken = cluster.json("snapshot", str(backup), *keys, where=str(old))
+        taken = cluster.json("snapshot", str(backup), "--metadata-only", *keys, where=str(old))
         assert (taken["files"], taken["keys"], taken["size"]) == (2, True, backup.stat().st_size)
         assert backup.stat().st_mode & 0o077 == 0
         cluster.json("dump", str(tmp_path / "dump.zip"), where=str(old))
@@ -46,7 +46,7 @@ def test_a_backup_is_restored_into_a_new_cluster_and_the_old_node_brings_the_blo
             cluster.command("join", addresses[0], "--token", token, "--dir", str(tmp_path / "copy"), "--adopt")
         with pytest.raises(CommandFailed, match=r"is running at .* is a copy: stop it"):
             cluster.command("recover", "--yes", "--dir", str(tmp_path / "copy"))
-        again = cluster.json("snapshot", str(backup), *keys, where=str(old))  # the token is in it
+        again = cluster.json("snapshot", str(backup), "--metadata-only", *keys, where=str(old))  # the token is in it
         assert again["index"] > taken["index"]
     with pytest.raises(CommandFailed, match="not empty: it has 4 versions of files"):
         cluster.command("restore", str(backup), where=str(old))

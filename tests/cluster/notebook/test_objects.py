@@ -98,7 +98,7 @@ def test_only_a_version_with_the_expected_outputs_serves_and_its_rows_are_stored
     assert files_with("QYMARKER", cluster.directory) == []
 
 
-def test_a_terminal_is_asked_before_a_version_that_fails_all_rows_takes_over(cluster, tmp_path):
+def test_a_version_that_fails_recent_rows_takes_over_only_with_consent(cluster, tmp_path):
     def serving_after(*words, keys="", status=0):
         with terminals.start(["deploy", "asked", *words, "--workers", "1"], 80) as process:
             if keys:
@@ -118,7 +118,23 @@ def test_a_terminal_is_asked_before_a_version_that_fails_all_rows_takes_over(clu
         client.predict("asked", {"b": 7})
         assert serving_after("a.py", "--yes") == 6
         client.predict("asked", {"a": 7})
-        assert cluster.json("deploy", "asked", str(tmp_path / "b.py"))["replay"]["failed"] == 1
+        assert cluster.run("deploy", "asked", str(tmp_path / "b.py")).returncode == 1
+        (tmp_path / "c.toml").write_text('[models.asked]\npath = "b.py"\nworkers = 1')
+        (tmp_path / "t.py").write_text("open('asked.py', 'w').write(open('b.py').read())")
+        for attempt in (
+            lambda: client.deploy("asked", tmp_path / "b.py", workers=1),
+            lambda: client.apply(tmp_path / "c.toml"),
+            lambda: client.train("asked", tmp_path / "t.py", data=tmp_path / "b.py"),
+        ):
+            with pytest.raises(idunno.ModelFailed, match="--yes"):
+                attempt()
+        assert client.deploy("asked", tmp_path / "b.py", workers=1, shadow=True).replay.failed
+        for attempt in (lambda: client.promote("asked"), lambda: client.set_rule("asked", "errors=1%")):
+            with pytest.raises(idunno.Conflict, match="--yes"):
+                attempt()
+        assert client.model("asked").version == 6
+        client.promote("asked", yes=True)
+        assert client.predict("asked", {"b": 7}).outputs == [7]
 
 
 def call(client, method, request):

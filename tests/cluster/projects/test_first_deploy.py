@@ -33,7 +33,7 @@ def cluster():
 @pytest.fixture
 def project(cluster, tmp_path):
     yield tmp_path
-    cluster.run("undeploy", "m")
+    cluster.run("undeploy", "m", "--yes")
 
 
 def on_terminal(cluster, project, *replies):

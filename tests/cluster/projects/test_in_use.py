@@ -1,16 +1,11 @@
 """Commands that would take away a web app, or the target of a link, on a real node."""
 
-import json
-import re
-import shlex
-
 import pytest
 from msgspec.structs import replace
 
 import idunno
 from idunno.client import compat
 from tests.cluster.harness import Cluster
-from tests.cluster.terminal import Terminals
 from tests.support.python_models import write
 
 pytestmark = pytest.mark.cluster
@@ -18,7 +13,6 @@ FILES = {
     "site/app.py": "def app(environ, start):\n    start('200 OK', [])\n    return [b'the app']\n",
     "train.py": "open('shop.py', 'w').write('def predict(batch: list): return batch')\n",
 }
-QUESTION = r"\[y/N\]"
 
 
 @pytest.fixture(scope="module")
@@ -40,36 +34,20 @@ def link_problems(client):
     return [one.model for one in client.status().attention if one.kind == "link"]
 
 
-def test_a_terminal_asks_before_a_training_replaces_an_app(cluster, client, tmp_path):
-    client.deploy("shop", tmp_path / "site", web="app:app")
-    words = ["train", "shop", "--script", "train.py"]
-    with Terminals(tmp_path, cluster.environment()) as terminals:
-        with terminals.start([*words, "--keep-owner"], 80) as process:
-            process.expect(QUESTION)
-            process.type("n\r")
-            assert (process.wait(), client.trainings(), client.model("shop").runtime) == (1, [], "web")
-        with terminals.start(words, 80) as process:
-            process.expect(QUESTION)
-            process.type("y\r")
-            assert (process.wait(), client.model("shop").runtime) == (0, "python")
-        with terminals.start(words, 80) as process:  # only a model is replaced now
-            assert (process.wait(), "rollback" in process.screen) == (0, False)
-
-
-def test_a_script_trains_and_is_told_the_way_back(cluster, client, tmp_path):
-    client.deploy("shop", tmp_path / "site", web="app:app")
-    done = cluster.run("train", "shop", "--script", str(tmp_path / "train.py"), "--json")
-    assert json.loads(done.stdout)["state"] == "success"
-    client.train("shop", tmp_path / "train.py")
-    cluster.command(*shlex.split(re.search("`idunno (rollback .*?)`", done.stderr)[1]))
-    assert client.model("shop").runtime == "web"
-
-
-def test_a_training_says_that_it_deletes_an_app_that_is_a_canary(cluster, client, tmp_path):
+@pytest.mark.parametrize("canary", [0, 50])
+def test_a_training_never_replaces_an_app(client, tmp_path, canary):
     client.deploy("shop", "example:echo")
-    cluster.command("deploy", "shop", str(tmp_path / "site"), "--web", "app:app", "--canary", "50")
-    done = cluster.run("train", "shop", "--script", str(tmp_path / "train.py"))
-    assert (done.returncode, "idunno promote shop" in done.stderr) == (0, True), done.stderr
+    client.deploy("shop", tmp_path / "site", web="app:app", canary=canary)
+    with pytest.raises(idunno.Conflict, match="web app"):
+        client.train("shop", tmp_path / "train.py", yes=True)
+    assert client.trainings() == []
+
+
+def test_a_model_replaces_an_app_only_with_consent(client, tmp_path):
+    client.deploy("shop", tmp_path / "site", web="app:app")
+    with pytest.raises(idunno.Conflict, match="web app"):
+        client.deploy("shop", "example:echo")
+    assert client.deploy("shop", "example:echo", yes=True).version == 2
 
 
 @pytest.mark.parametrize("node_tells", [True, False], ids=["this release", "0.7.0"])

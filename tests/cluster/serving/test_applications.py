@@ -88,7 +88,7 @@ def test_a_file_makes_a_pipeline_and_a_canary_is_compared_promoted_and_kept(tmp_
         assert run("predict", "old", "[1, -2]")["outputs"] == [{"total@1": -1, "total": 3}]
         assert [one["outputs"] for one in ask("old", [1, -2])] == [[{"total@1": -1, "total": 3}]] * 2
         with pytest.raises(CommandFailed, match="application old names version 1"):
-            run("undeploy", "total")
+            run("undeploy", "total", "--yes")
         assert list(run("export", tmp_path / "all.toml", "--models", tmp_path / "fetched")["applications"]) == ["both"]
         assert "# [applications.old]" in (tmp_path / "all.toml").read_text()
         file.write_text('[applications.new]\nstages = ["total@9"]')

@@ -113,7 +113,7 @@ def test_a_new_version_is_tried_on_rows_that_it_never_reveals(cluster, ann, tmp_
     ann.predict("spends", [{"spend": 1, "name": "secret", "age": 30}, {"spend": 2, "name": "secret"}])
     with pytest.raises(idunno.ModelFailed, match=r"version 1 still serves.*fails 2 of 2 .*\(KeyError\)") as refusal:
         deploy("spnd", strict=True)
-    found = deploy("age").replay
+    found = deploy("age", yes=True).replay
     assert (found.against, found.rows, found.failed, found.errors) == (1, 2, 1, ["KeyError"])
     assert "`idunno rollback spends` goes back to version 1" in told[-1]
     assert "secret" not in f"{told} {refusal.value}"

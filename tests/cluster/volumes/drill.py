@@ -113,7 +113,7 @@ class Drill:
     def move(self) -> None:
         before = self.holder()
         with self.writing() as failures:
-            assert self.cluster.json("volume", "move", "notes", timeout_s=180)["node"] != before
+            assert self.cluster.json("volume", "move", "notes", "--yes", timeout_s=180)["node"] != before
         assert not failures, failures
 
     def stop_holder(self) -> None:
@@ -134,7 +134,7 @@ class Drill:
             with pytest.raises(OSError, match=r"50[23]"):
                 post(self.addresses[Path(self.beside(holder)).name], "cut-off")
             with pytest.raises(CommandFailed, match=f"idunno remove {holder}"):
-                self.cluster.command("volume", "restore", "notes", where=self.beside(holder))
+                self.cluster.command("volume", "restore", "notes", "--yes", where=self.beside(holder))
             self.switch.cut_off("")
             until(lambda: self.cluster.json("volume", "ls")[0]["state"] == "ready", "the holder's return")
         assert self.holder() == holder
@@ -142,7 +142,7 @@ class Drill:
     def leave(self) -> None:
         holder = self.holder()
         with self.writing(without=holder) as failures:
-            self.cluster.command("leave", holder, where=self.beside(holder), timeout_s=180)
+            self.cluster.command("leave", holder, "--yes", where=self.beside(holder), timeout_s=180)
         assert self.cluster.json("volume", "show", "notes", where=self.beside(holder))["node"] != holder
         assert not failures, failures
         self.retire(holder)
@@ -175,13 +175,15 @@ class Drill:
             from_backup = self.restore_backup(stack)
             self.switch.cut_off(holder)
             self.wait_for_alarm(holder)
-            assert "it held the volume of notes" in self.cluster.command("remove", holder, where=where)
-            assert " old)" in self.cluster.command("volume", "restore", "notes", where=where, timeout_s=180)
+            with pytest.raises(CommandFailed, match="--yes"):
+                self.cluster.command("remove", holder, where=where)
+            assert "it held the volume of notes" in self.cluster.command("remove", holder, "--yes", where=where)
+            assert " old)" in self.cluster.command("volume", "restore", "notes", "--yes", where=where, timeout_s=180)
             assert self.next_write()["process"] != old
             with pytest.raises(OSError):
                 post(self.addresses[holder], "too-late", timeout_s=1)
             self.retire(holder)
-            from_backup.command("volume", "restore", "notes", timeout_s=180)
+            from_backup.command("volume", "restore", "notes", "--yes", timeout_s=180)
             post(from_backup.members()[0]["http"], "after-backup")
             assert {*copied, "after-backup"} <= self.saved_notes(from_backup)
         self.given_up = {note for note, row in self.acknowledged.items() if row["process"] == old} - copied
@@ -196,7 +198,7 @@ class Drill:
         self.cluster.command("volume", "delete", "notes", "--yes")
         post(self.addresses[self.cluster.living()[0]], "only")
         assert self.saved_notes(self.cluster) == {"only"}
-        self.cluster.command("undeploy", "notes", "--delete-volume")
+        self.cluster.command("undeploy", "notes", "--delete-volume", "--yes")
         assert self.cluster.json("volume", "ls") == []
 
     # -- their parts -------------------------------------------------------------------------------
@@ -212,7 +214,7 @@ class Drill:
 
     def restore_backup(self, stack: ExitStack) -> Cluster:
         backup, other = f"{self.folder}/backup/", Cluster(1)
-        self.cluster.command("snapshot", backup, "--with-files")
+        self.cluster.command("snapshot", backup)
         other.configure(http=f"127.0.0.1:{free_ports(1)}")
         stack.enter_context(other).down()
         other.command("restore", backup)

@@ -7,7 +7,7 @@ import pytest
 
 import idunno
 from idunno.base.errors import NotFound, PermissionDenied
-from tests.cluster.harness import until
+from tests.cluster.harness import CommandFailed, until
 from tests.cluster.terminal import Terminals
 from tests.cluster.users import log_in
 from tests.cluster.volumes.forgetful import PATHS, Forgetful, evict, serving_cluster
@@ -34,7 +34,7 @@ def app(cluster, tmp_path):
     app = Forgetful(cluster, tmp_path)
     app.deploy()
     yield app
-    cluster.command("undeploy", app.name, "--delete-volume")
+    cluster.command("undeploy", app.name, "--delete-volume", "--yes")
     until(lambda: not list(cluster.directory.glob("n*/discarded/*")), "the removal of its sets")
 
 
@@ -129,16 +129,16 @@ def test_replicas_are_not_taken_over(app):
     app.assert_rescued(notes)
 
 
-def test_a_terminal_asks_first_and_offers_the_volume(app, cluster):
+def test_a_terminal_is_offered_the_volume(app, cluster):
     def answer(line, keys):
         with terminals.start(line.split(), 200) as process:
             if keys:
-                process.expect(r"(?s)wal\.db.*\[y/N/v\]")
+                process.expect(r"(?s)wal\.db.*\[y/n\]")
                 process.type(keys)
             return process.wait()
 
     notes, process = app.add(), app.process()
-    refused = [
+    interrupted = [
         "restart notes",
         "stop notes",
         "config notes --env A=1",
@@ -147,16 +147,18 @@ def test_a_terminal_asks_first_and_offers_the_volume(app, cluster):
         "leave {}",
     ]
     with Terminals(cluster.directory, cluster.environment()) as terminals:
-        for line in refused:
-            assert answer(line.format(app.worker()), "\r") == 1
+        for line in interrupted:
+            assert answer(line.format(app.worker()), "\x03") == 130
+        with pytest.raises(CommandFailed, match="--yes"):  # the files would go with the node
+            cluster.command("leave", app.worker())
         assert answer("config notes --keep-logs", "") == 0
         assert app.process() == process
-        assert answer("restart notes", "y\r") == 0
+        assert answer("restart notes", "n\r") == 0
         app.assert_rescued(notes)
         app.add()
         assert answer("restart notes --yes", "") == 0
         notes = app.add()
-        assert answer("config notes --env A=1", "v\r") == 0
+        assert answer("config notes --env A=1", "y\r") == 0
         app.assert_has(notes)
         assert answer("restart notes", "") == 0
 
@@ -173,7 +175,7 @@ def test_temporary_files_cause_no_warning(app, cluster):
     until(lambda: not problems(cluster), "the end of the problem")
     app.assert_rescued(notes)
 
-    cluster.command("undeploy", app.name)
+    cluster.command("undeploy", app.name, "--yes")
     (app.project / "app.py").write_text(SCRATCH)
     app.deploy()
     app.call()

@@ -112,7 +112,7 @@ def test_a_certificate_that_is_due_is_a_problem_until_it_is_renewed(cluster, fil
 def test_a_cluster_file_makes_an_app_public_only_with_a_domain(cluster, files, tmp_path):
     (path := tmp_path / "cluster.toml").write_text("[models.shop.config]\npublic = true\nkeep_logs = true\n")
     cluster.json("apply", str(path), "--dry-run")
-    cluster.json("domain", "unset")
+    cluster.json("domain", "unset", "--yes")
     with pytest.raises(CommandFailed, match="domain set"):
         cluster.json("apply", str(path), "--dry-run")
 
@@ -122,9 +122,9 @@ def test_a_restore_serves_the_domain_or_asks_for_its_files(cluster, files, tmp_p
     backup, passphrase = tmp_path / "backup", tmp_path / "passphrase"
     passphrase.write_text("a long passphrase for a test")
     keys = ["--with-keys", "--passphrase-file", str(passphrase)] if with_keys else []
-    cluster.json("snapshot", str(backup), *keys)
+    cluster.json("snapshot", str(backup), "--metadata-only", *keys)
     assert Path(files[1]).read_bytes().splitlines()[2] not in backup.read_bytes()
-    cluster.json("domain", "unset")
+    cluster.json("domain", "unset", "--yes")
     with Cluster(1) as restored:
         restored.down()
         assert restored.json("restore", str(backup), *keys)["certificate_missing"] != with_keys

@@ -60,6 +60,6 @@ def test_refusals_and_changed_files_reach_the_commands(tmp_path):
         assert "--volume" in str(commands)
         assert "--network" not in str(commands)
 
-        cluster.command("undeploy", "a")
+        cluster.command("undeploy", "a", "--yes")
         (tmp_path / "app.py").write_text(APP.replace("os.system", "print"))
         assert not warnings("deploy", "a", tmp_path) | warnings("models", "a")

@@ -146,7 +146,7 @@ def test_no_prediction_fails_no_insert_runs_twice_and_the_secret_is_in_no_file(p
         assert all(one.request in inserted for one in load.outcomes if (one.route, one.status) == ("feedback", 200))
 
         cluster.look("dump", str(tmp_path / "dump.zip"))
-        cluster.look("snapshot", str(tmp_path / "snapshot"))
+        cluster.look("snapshot", str(tmp_path / "snapshot"), "--metadata-only")
         cluster.look("export", str(tmp_path / "cluster.toml"), "--models", str(tmp_path / "models"))
         with zipfile.ZipFile(tmp_path / "dump.zip") as dump:
             dump.extractall(tmp_path / "dump")

@@ -72,7 +72,7 @@ def test_a_cluster_is_restored_from_the_bucket_alone(old, s3):
 
 
 def test_a_backup_has_the_blocks_that_the_sweep_keeps_and_no_keys(old, tmp_path):
-    path = Path(old.client.snapshot(tmp_path / "backups", with_files=True).location)
+    path = Path(old.client.snapshot(tmp_path / "backups").location)
     backup = read_backup(path, None)
     stored = set(backup.machine.references) - set(small_wanted(backup.machine))
     assert set(contents_of(path).blocks) == set(dict(blocks_of(tmp_path / "backups"))) == stored
@@ -96,7 +96,7 @@ def test_an_interrupted_backup_is_none_and_the_next_resumes(old, s3, tmp_path):
 
 def test_runs_and_clusters_share_a_place(old, tmp_path):
     with ThreadPoolExecutor() as pool:  # a node refuses a third backup at once
-        runs = list(pool.map(lambda _: old.client.snapshot(tmp_path / "b", with_files=True), range(2)))
+        runs = list(pool.map(lambda _: old.client.snapshot(tmp_path / "b"), range(2)))
     assert len({run.location for run in runs}) == 2
     newest = max(runs, key=lambda run: (run.index, run.location))
     folder = Path(newest.location).parent
@@ -138,7 +138,7 @@ def test_a_block_that_is_gone_is_left_out_only_if_its_file_is_too(old, tmp_path,
     old.client.put(content, "brief")
     block_path(old.directory / "n1", content).unlink()
     with pytest.raises(idunno.Unavailable, match="no node gives the content of brief version 1: "):
-        old.client.snapshot(tmp_path / "b", with_files=True)
+        old.client.snapshot(tmp_path / "b")
     assert not (tmp_path / "b" / "snapshots").exists()
 
     lacking = Archive.lacking
@@ -150,12 +150,12 @@ def test_a_block_that_is_gone_is_left_out_only_if_its_file_is_too(old, tmp_path,
         return await lacking(archive, sizes)
 
     monkeypatch.setattr(Archive, "lacking", after_a_delete)
-    old.look("snapshot", str(tmp_path / "b"), "--with-files")
+    old.look("snapshot", str(tmp_path / "b"))
     assert restored(old, tmp_path / "b", tmp_path / "new")["versions_lost"] == 0
 
 
 def test_a_snapshot_that_was_copied_elsewhere_has_only_the_metadata(old, tmp_path):
-    alone = shutil.copy(old.client.snapshot(tmp_path / "b", with_files=True).location, tmp_path)
+    alone = shutil.copy(old.client.snapshot(tmp_path / "b").location, tmp_path)
     assert restored(old, alone, tmp_path / "new")["versions_lost"] > 0
 
 
@@ -166,6 +166,8 @@ def test_wrong_targets_are_refused(old, s3, tmp_path):
         (tmp_path / "not-mounted" / "b", FileNotFoundError, "not-mounted"),
     ]:
         with pytest.raises(error, match=text):
-            old.client.snapshot(target, with_files=True)
-    with pytest.raises(idunno.InvalidArgument, match="with_files=True"):
-        old.client.snapshot(tmp_path)
+            old.client.snapshot(target)
+    (tmp_path / "file").touch()
+    for target, metadata_only in ((tmp_path, True), (s3.url, True), (tmp_path / "file", False)):
+        with pytest.raises(idunno.InvalidArgument):
+            old.client.snapshot(target, metadata_only=metadata_only)

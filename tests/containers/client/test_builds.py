@@ -70,7 +70,7 @@ def test_a_project_is_built_remembered_and_declared(cluster, client, call, engin
         client.deploy("built", "example:echo")
     with pytest.raises(idunno.Conflict, match="GPU"):
         client.deploy("built", project, device="gpu")
-    client.deploy("built", "example:echo", container=False)
+    client.deploy("built", "example:echo", container=False, yes=True)
     assert client.deploy("built", "example:echo").runtime == "python"
 
 

@@ -231,7 +231,7 @@ def test_an_archive_without_python_is_fetched_and_restored_from_a_backup(engine,
     backup, address = str(tmp_path / "backup"), f"127.0.0.1:{free_ports(1)}"
     with Cluster(1) as old, idunno.connect(old.directory) as client:
         client.deploy("kept", f"image:{archive}", warm="GET /w.pt")
-        old.command("snapshot", backup, "--with-files")
+        old.command("snapshot", backup)
     assert not re.search("without-python|building-", engine.podman("images"))
 
     def weights():

@@ -54,7 +54,7 @@ def test_a_co_owner_needs_allowed_images_and_loses_its_commands_with_its_right(n
     with log_in(cluster, "bob") as bob:
         cluster.command("owner", "share", app.name, "--with", "bob")
         assert_refused(app, bob)
-    cluster.command("undeploy", app.name)
+    cluster.command("undeploy", app.name, "--yes")
 
 
 @pytest.mark.parametrize("words", [["echo", "hunter2"], ["echo hunter2"], ["PASSWORD=hunter2", "env"]])

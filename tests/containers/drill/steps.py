@@ -118,7 +118,7 @@ class Drill:
 
     def undeploy(self) -> None:
         self.load.close()
-        self.machine.idunno("undeploy", MODEL)
+        self.machine.idunno("undeploy", MODEL, "--yes")
         try:
             until(lambda: not self._leftovers(), "the removal of all containers and layers", timeout_s=WAIT_S)
         finally:

@@ -42,7 +42,7 @@ def test_a_cache_outlasts_versions_but_not_its_setting_or_deployment(machine):
     machine.idunno("config", "app", "--unset", "cache-dir./etc/compiled")
     until(lambda: len(folders(machine, "app")) == 1, "the removal of one cache")
     assert call(machine, "app", SHELL, f"cat {WEIGHTS}/a").split() == ["1"]
-    machine.idunno("undeploy", "app")
+    machine.idunno("undeploy", "app", "--yes")
     root = machine.path(f"{CLUSTER}/n1/containers")  # `rglob` fails if a folder vanishes meanwhile
     until(lambda: not any("a" in files for _, _, files in os.walk(root)), "the removal of its files")
 
@@ -54,7 +54,7 @@ def test_a_full_cache_ends_its_writer_and_is_emptied(machine):
     until(lambda: "idunno has emptied" in printed_by(machine, "logs", "--model", "full"), "its restart", timeout_s=90)
     assert "and may have 20 MB: raise `idunno config --cache-size`" in printed_by(machine, "logs", "--model", "full")
     until(lambda: call(machine, "full", SHELL, f"ls {WEIGHTS}; echo up").split() == ["up"], "an empty cache")
-    machine.idunno("undeploy", "full")
+    machine.idunno("undeploy", "full", "--yes")
 
 
 def test_a_command_that_overfills_a_cache_ends_before_the_app(machine):
@@ -64,13 +64,13 @@ def test_a_command_that_overfills_a_cache_ends_before_the_app(machine):
     assert "--cache-size" in printed_by(machine, "exec", "spared", "--", "sh", "-c", script)
     assert printed_by(machine, "exec", "spared", "sleep", "2") == ""  # the node checks again meanwhile
     assert call(machine, "spared", SHELL, "ls /tmp/same").split() == ["/tmp/same"]
-    machine.idunno("undeploy", "spared")
+    machine.idunno("undeploy", "spared", "--yes")
 
 
 def test_files_of_the_image_are_not_hidden_silently(machine):
     machine.idunno("config", "hiding", "--cache-dir", "/mock_app")
     assert "/mock_app hides what the image has there (cgi-bin)" in deploy(machine, "hiding", *ON_CPU)
-    machine.idunno("undeploy", "hiding")
+    machine.idunno("undeploy", "hiding", "--yes")
 
 
 @pytest.mark.parametrize(
@@ -95,7 +95,7 @@ def test_a_node_that_was_down_removes_the_cache_of_an_earlier_deployment(engine,
         deploy(machine, "app", *ON_CPU, "--workers", 3)
         (earlier,) = until(lambda: list(machine.path(f"{CLUSTER}/n3/containers/caches").glob("*")), "a cache on n3")
         machine.kill(next(one for one in machine.processes() if f"--dir {CLUSTER}/n3" in one.command))
-        machine.idunno("undeploy", "app")
+        machine.idunno("undeploy", "app", "--yes")
         machine.idunno("config", "app", "--cache-dir", WEIGHTS)
         assert "is deployed" in deploy(machine, "app", *ON_CPU)
         assert earlier.exists()

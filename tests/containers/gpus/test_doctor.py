@@ -93,7 +93,7 @@ def test_an_onnx_model_is_refused_with_the_fix(machine):
     (machine.files / "tiny.onnx").write_bytes((TINY_MODEL / "model.onnx").read_bytes())
     with pytest.raises(AssertionError, match=r"(?s)serve only containers.*cuda_packages"):
         machine.idunno("deploy", "tiny", f"{FILES}/tiny.onnx", "--device", "gpu")
-    machine.idunno("undeploy", "tiny")
+    machine.idunno("undeploy", "tiny", "--yes")
 
 
 def test_a_deploy_ends_the_trial_of_its_card_and_is_left_alone(machine, engine):
@@ -114,4 +114,4 @@ def test_a_deploy_ends_the_trial_of_its_card_and_is_left_alone(machine, engine):
             assert [one["level"] for one in found] == ["ok", "ok"]
             assert sum("not tried, because it is reserved by app version 1" in one["text"] for one in found) == 1
     assert refusals(machine) == []
-    machine.idunno("undeploy", "app")
+    machine.idunno("undeploy", "app", "--yes")

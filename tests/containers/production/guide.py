@@ -44,7 +44,7 @@ class Team:
         write_files(site.laptop.home, repository)
         token = site.servers[0].run(COMMANDS[0])
         for line in COMMANDS[1:]:
-            ca = f" --acme-directory {site.ca.directory} --acme-ca {site.ca.ca}" if " domain set " in line else ""
+            ca = f" --yes --acme-directory {site.ca.directory} --acme-ca {site.ca.ca}" if " domain set " in line else ""
             self._done[line] = site.run(line.replace("TOKEN", token) + ca)
         self.key = self.result("token new --http").stdout.strip()
 

@@ -111,7 +111,7 @@ def test_two_ci_runs_overlap(site, team):
 @pytest.mark.core
 def test_a_domain_that_cannot_serve_gives_its_cause_and_the_old_one_serves_on(site, team):
     def refusal(domain):
-        return site.run(f"idunno domain set {domain}", fails=True).stderr.partition("error: ")[2]
+        return site.run(f"idunno domain set {domain} --yes", fails=True).stderr.partition("error: ")[2]
 
     site.names.point("elsewhere.test", HUB)
     site.point("closed.test")

@@ -69,7 +69,7 @@ def expected(cluster, tmp_path_factory):
     cluster.command("deploy", "tools", str(file), *options, timeout_s=900)
     file.unlink()
     yield calls
-    cluster.command("undeploy", "tools")
+    cluster.command("undeploy", "tools", "--yes")
 
 
 @pytest.fixture

@@ -154,7 +154,9 @@ def test_a_snapshot_is_of_one_moment_while_others_write(tmp_path: Path) -> None:
         for number in range(20):
             await put(world, f"files/{number}", b"content %d" % number)
         writing = client.world.loop.create_task(_write(world))
-        taken = await client.inside(lambda: Connected(client.session, client.files, 60.0).snapshot(path))
+        taken = await client.inside(
+            lambda: Connected(client.session, client.files, 60.0).snapshot(path, metadata_only=True)
+        )
         await writing
         return taken
 

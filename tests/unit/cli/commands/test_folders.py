@@ -55,7 +55,7 @@ def test_what_is_refused_or_comes_while_a_folder_is_deleted_is_said(idunno: Term
 
 
 @pytest.mark.parametrize(("answer", "left"), [("n", 3), ("y", 0)])
-def test_only_a_user_is_asked_before_many_files_go(
+def test_many_files_go_only_with_consent(
     idunno: Terminal, monkeypatch: pytest.MonkeyPatch, answer: str, left: int
 ) -> None:
     asked: list[str] = []
@@ -66,11 +66,12 @@ def test_only_a_user_is_asked_before_many_files_go(
 
     monkeypatch.setattr(files, "ASK_FILES", 2)
     monkeypatch.setattr(click, "confirm", confirm)
-    monkeypatch.setattr(files, "can_ask", lambda: True)
     for name in ("a/1", "a/2", "a/3", "b/1", "b/2", "b/3"):
         idunno.fake.world.put(name, b"1")
+    assert idunno("delete", "a/").status == 2
+    monkeypatch.setattr("idunno.cli.common.running.can_ask", lambda: True)
     assert idunno("delete", "a/").status == (1 if left else 0)
-    assert asked == ["Delete 3 files below a/?"]
+    assert "3 files below a/" in asked[0]
     assert len([name for name in idunno.fake.world.files if name.startswith("a/")]) == left
     idunno.ok("delete", "b/", "--yes")
     assert len(asked) == 1

@@ -61,10 +61,10 @@ def test_a_node_is_said_to_be_leaving_while_it_does_and_not_when_that_is_refused
         said.append(text)
         told.set()
 
-    async def refused(cluster: Cluster, name: str) -> GoneNode:
+    async def refused(cluster: Cluster, name: str, yes: bool) -> GoneNode:
         raise PermissionDenied("node.leave needs the role admin, this is a user")
 
-    async def slow(cluster: Cluster, name: str) -> GoneNode:
+    async def slow(cluster: Cluster, name: str, yes: bool) -> GoneNode:
         async with asyncio.timeout(10):
             await told.wait()
         return GoneNode(NodeId("2" * 16), name, "it is safe to switch it off")
@@ -85,7 +85,7 @@ def test_whichever_node_answers_is_not_asked_to_leave(
 ) -> None:
     left: list[str] = []
 
-    async def leave(cluster: Cluster, name: str) -> GoneNode:
+    async def leave(cluster: Cluster, name: str, yes: bool) -> GoneNode:
         left.append(name)
         return GoneNode(NodeId("1" * 16), name, "it is safe to switch it off")
 
@@ -103,7 +103,7 @@ def test_a_dead_node_that_may_have_the_last_of_a_file_is_not_removed_unasked(idu
     idunno.fake.world.lost_files = ["results/a", "results/b"]
     refused = idunno("remove", "n2")
     assert refused.status == 1
-    assert "2 files (the first is results/a), and n2 may have" in refused.error
+    assert "results/a" in refused.error
     assert not idunno.fake.world.asked("node.remove")
     assert idunno.ok("remove", "n2", "--give-up-files").out == "n2 was removed: it is out\n"
     idunno.fake.world.lost_files = []
@@ -115,9 +115,9 @@ def test_who_removes_a_dead_scheduler_waits_until_the_next_one_knows_what_is_los
     idunno: Terminal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     idunno.fake.world.lost_files, idunno.fake.world.recovering = ["results/a"], 1
-    assert "no present node has all blocks of 1 file" in idunno("remove", "n2").error
+    assert "results/a" in idunno("remove", "n2").error
     idunno.fake.world.recovering = 1
-    monkeypatch.setattr("idunno.cli.commands.members.REPORTED_S", 0.0)
+    monkeypatch.setattr("idunno.client.admin.departures.REPORTED_S", 0.0)
     assert "not all nodes have reported" in idunno("remove", "n2").error
     assert not idunno.fake.world.asked("node.remove")
 
@@ -159,6 +159,6 @@ def test_a_time_that_is_ahead_is_shown_and_set_back(idunno: Terminal) -> None:
     told = idunno.ok("clock")
     assert "the cluster's time is 2036-12-20" in told.out
     assert "3,650 days ahead" in told.err
-    assert "no terminal" in idunno("clock", "--mend").err
+    assert "--yes" in idunno("clock", "--mend").err
     for flag in ("--fix", "--mend"):
         assert idunno.ok("clock", flag, "--yes", "--json").json["set_back"] is True

@@ -108,7 +108,8 @@ def test_models_and_the_operators_requests(idunno: Terminal) -> None:
     assert (explained["waits_for"], len(explained["decisions"])) == ("a free worker", 1)
     assert idunno.ok("batch-size", "digits", "64", "--json").json["model"] == "digits"
     assert idunno.fake.world.asked("model.batch-size")[0].batch_size == 64
-    assert idunno.ok("undeploy", "digits", "--json").json["model"] == "digits"
+    assert idunno("undeploy", "digits").status == 2
+    assert idunno.ok("undeploy", "digits", "--yes", "--json").json["model"] == "digits"
     for command in (["models"], ["rates"], ["times", "digits"], ["assignments"], ["explain", "digits"]):
         assert "digits" in idunno.ok(*command).out
 

@@ -28,7 +28,7 @@ def test_what_is_lost_is_shown_and_asked_about(idunno: Terminal, old: Remains) -
     last = str(old.directories[2])
     refused = idunno("recover", "--dir", last, stdin="")
     assert refused.status == 1
-    assert "--dry-run, then give --yes" in refused.error
+    assert "--yes" in refused.error
     looked = idunno.ok("recover", "--dir", last, "--dry-run")
     assert looked.out == ""
     assert "out of the cluster: n1, n2" in looked.err

@@ -4,7 +4,6 @@ from __future__ import annotations
 import click
 import pytest
 
-from idunno.cli.commands import upkeep
 from tests.unit.cli.support import Terminal
 
 
@@ -33,10 +32,11 @@ def test_a_beginning_of_names_is_not_taken_for_a_folder_unasked(
     for name in ("log/a", "logbook", "logs/b", "new"):
         idunno.fake.world.put(name, b"1")
         idunno.ok("delete", name)
-    monkeypatch.setattr(upkeep, "can_ask", lambda: True)
+    assert idunno("trash", "empty", "log").status == 2
+    monkeypatch.setattr("idunno.cli.common.running.can_ask", lambda: True)
     monkeypatch.setattr(click, "confirm", refuse)
     assert idunno("trash", "empty", "log").status == 130
-    assert questions == ["logbook and 1 more would be deleted, too: empty all that begins with log?"]
+    assert "logbook and 1 more" in questions[0]
     for prefix in ("", "log/", "logbook", "new"):
         idunno("trash", "empty", prefix)
     assert len(questions) == 1

@@ -238,7 +238,7 @@ def test_a_node_that_freezes_holds_up_a_backup_for_minutes_not_for_an_hour(
     async def body(cluster: Cluster) -> None:
         with pytest.raises(Unavailable, match="sent nothing"):
             async with asyncio.timeout(20):
-                await cluster.snapshot(tmp_path / "backup")
+                await cluster.snapshot(tmp_path / "backup", metadata_only=True)
 
     play(FakeCluster(), body)
     assert list(tmp_path.iterdir()) == []

@@ -76,12 +76,30 @@ async def test_a_version_that_the_sandbox_lets_answer_nothing_is_always_refused(
     assert (await outcome(Replayed({SANDBOX: 9}))).failed == 9
 
 
-async def test_a_version_that_must_answer_is_refused_only_if_it_fails_all_rows():
-    with pytest.raises(VersionRefused, match="fails 10 of 10"):
-        await outcome(Replayed({"KeyError": 10}), must_answer=True)
-    assert (await outcome(Replayed({"KeyError": 10}))).failed == 10
-    assert (await outcome(Replayed({"KeyError": 9}), new=signature("b", "a"), must_answer=True)).failed == 9
-    assert (await outcome(must_answer=True)).rows == 0
+ENCODER = signature("a", "b", probes=((1.0, 0.0), (0.0, 1.0)))
+
+
+@pytest.mark.parametrize(
+    ("responses", "more"),
+    [
+        ([Replayed({"KeyError": 10})], {}),
+        ([FINE, Replayed({"KeyError": 1})], {}),
+        ([FINE], {"new": signature("b", "a")}),
+        ([], {"old": ENCODER, "new": signature("a", "b", probes=((0.5, 0.9), (0.9, 0.5)))}),
+        ([], {"old": ENCODER}),
+    ],
+)
+async def test_a_version_that_breaks_callers_needs_consent(responses, more):
+    with pytest.raises(VersionRefused):
+        await outcome(*responses, must_answer=True, **more)
+    assert not (await outcome(*responses, **more)).passed
+
+
+async def test_other_outputs_and_changes_that_no_caller_notices_need_no_consent():
+    assert (await outcome(Replayed({}, 10), must_answer=True)).labels_differ == 10
+    assert (await outcome(new=signature("b", "a"), must_answer=True)).rows == 0
+    quantized = signature("a", "b", probes=((1.0, 0.05), (0.05, 1.0)))
+    assert (await outcome(old=ENCODER, new=quantized, must_answer=True)).passed
 
 
 @pytest.mark.parametrize(

@@ -21,7 +21,7 @@
 
     - name: Run idunno domain set
       ansible.builtin.command:
-        argv: "{{ idunno_client + ['domain', 'set', idunno_domain, '--json'] + idunno_domain_args + idunno_file_options }}"
+        argv: "{{ idunno_client + ['domain', 'set', idunno_domain, '--json', '--yes'] + idunno_domain_args + idunno_file_options }}"
         chdir: "{{ idunno_domain_folder.path }}"
       vars:
         idunno_file_options: "{{ ['--'] | product(idunno_domain_files) | map('join') | zip(idunno_domain_files) | flatten }}"
