@@ -20,7 +20,8 @@ from idunno.base.errors import (
     NotFound,
 )
 from idunno.base.ids import begun_by, check_label
-from idunno.client.connection.base import TRANSFER_S, Base, new_request
+from idunno.base.text import some_of
+from idunno.client.connection.base import TRANSFER_S, Base, log, new_request
 from idunno.client.serving.model_files import confirm_taking, discard_model, put_model
 from idunno.features.config.client import config_for_deploy
 from idunno.features.training.api import (
@@ -187,7 +188,7 @@ def _with_python(files: list[ModelFile], script: Path, python: str) -> list[Mode
 
 def _given(script: Path, requirements: Path | None, data: list[Path]) -> list[ModelFile]:
     """The files of a training, the script first. Raises InvalidArgument, OSError."""
-    from idunno.models.kinds.files import files_in, model_file
+    from idunno.models.kinds.files import model_file
 
     if script.is_dir() or script.suffix == ".ipynb":
         raise InvalidArgument(f"{script} is not a Python script: give a .py file")
@@ -199,7 +200,7 @@ def _given(script: Path, requirements: Path | None, data: list[Path]) -> list[Mo
         files += [model_file(wheel, requirements_txt.WHEELS + wheel.name) for wheel in wheels]
     for path in data:
         name = Path(os.path.abspath(path)).name
-        files += files_in(path, f"{name}/") if path.is_dir() else [model_file(path, name)]
+        files += _data_in(path, name) if path.is_dir() else [model_file(path, name)]
     # `--data *` names the script and the requirements again.
     files = list({(file.name, file.path and file.path.resolve()): file for file in files}.values())
     name, count = Counter(file.name for file in files).most_common(1)[0]
@@ -208,3 +209,16 @@ def _given(script: Path, requirements: Path | None, data: list[Path]) -> list[Mo
     if len(files) > FILES_MAX:
         raise InvalidArgument(f"a training has {FILES_MAX} files at most, not {len(files)}: put the data into a zip")
     return files
+
+
+def _data_in(folder: Path, name: str) -> list[ModelFile]:
+    """Its owner has named it as data, so what Git ignores is sent too. Raises as `_given`."""
+    from idunno.models.kinds.files import files_in
+    from idunno.planner.projects.private_files import credentials_among
+
+    files = {file.name.removeprefix(f"{name}/"): file for file in files_in(folder, f"{name}/")}
+    if private := sorted(credentials_among(folder, {one: folder / one for one in files})):
+        log.warning(
+            "left out of %s as credentials: %s; `!PATH` in its .idunnoignore sends one", folder, some_of(private)
+        )
+    return [file for one, file in files.items() if one not in private]

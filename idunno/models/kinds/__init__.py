@@ -84,9 +84,11 @@ class FoundModel:
     """Those that an app runs, with its script and the ones that it names in strings."""
     installed_lists: Mapping[str, str] = field(default_factory=dict)
     """The package lists that an app's own build installs, each with the file that says so."""
+    env_files: Sequence[str] = ()
+    """Those that an app's start loads."""
     unused_env_file: Path | None = None
     secrets: Mapping[str, str] = field(default_factory=dict, repr=False)
-    """The private values of its Compose service. They are sealed with those of `--env-file`."""
+    """The credentials of its Dockerfile and the private values of its Compose service, to seal."""
     image: SavedImage | None = None
     """Of a version that runs in a container. It is stored beside `files`."""
     fetched: FetchedFiles | None = None

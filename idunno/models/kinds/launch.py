@@ -56,7 +56,7 @@ class Launch(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class GivenOptions(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The options of an app's deploy that Launch does not show. Only the next deploy reads them."""
+    """The options of a deploy that Launch does not show. Only the next deploy reads them."""
 
     web: str = ""
     dockerfile: str = ""  # this and the next are relative to the project
@@ -66,7 +66,6 @@ class GivenOptions(msgspec.Struct, frozen=True, omit_defaults=True):
     relax: bool = False
     python: str = ""  # in the sandbox; a Container has its own flags
     api: str = ""
-    image: str = ""  # as in `--option image=`
     has_foreign_code: bool = False  # as in ProjectOptions
 
 

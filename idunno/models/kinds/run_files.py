@@ -63,7 +63,7 @@ class RunFiles:
         return StoredRequirements(self._read(requirements.NAME) or b"")
 
     def variables(self, of_name: Mapping[str, str] | None = None, ceded: Collection[str] = ()) -> dict[str, str]:
-        """The deploy's flags override the variables of the name, which override model.toml, and that
-        the project's own. `ceded`: the variables of the flags that no longer apply."""
+        """The deploy's flags override the variables of the name, which override model.toml. The
+        project's own come last. `ceded`: the variables of the flags that no longer apply."""
         own = {name: value for name, value in self.launch.env.items() if name not in ceded}
         return {**self.launch.defaults, **self.toml.env, **(of_name or {}), **own}

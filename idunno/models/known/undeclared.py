@@ -46,6 +46,8 @@ NEEDS: Final = {
     "scikit-learn<1.4.2": "numpy<2",
     "scipy<1.13": "numpy<2",
     "statsmodels<0.14.2": "numpy<2",
+    "tensorflow<2.23": "numpy<2.6",
+    "tensorflow-cpu<2.23": "numpy<2.6",
     "thinc<8.3": "numpy<2",
 }
 """Without these, a release fails as a whole."""

@@ -155,7 +155,7 @@ def _unlisted_imports(code: Code, listed: set[str]) -> list[str]:
 
 def _environment(options: ProjectOptions, found: FoundModel, build: Build | None) -> dict[str, str]:
     """The variables that the app has under the whole command. A secret's value is UNKNOWN."""
-    declared = {**build.recipe.env, **build.service.env} if build else found.run_files.launch.env
+    declared = {**build.recipe.env, **build.service.env} if build else {**found.run_files.variables(), **found.secrets}
     return {**declared, **environment_of(options, options.env_file or found.unused_env_file)}
 
 

@@ -11,11 +11,11 @@ from typing import Final
 
 from idunno.models.findings import Finding, Kind, Remedy
 from idunno.models.images.config import RunConfig
-from idunno.models.known.credentials import is_credential
 from idunno.planner.builds.build import Build
 from idunno.planner.builds.release import release_findings, web_for_own_image, with_release
+from idunno.planner.projects import variables
 from idunno.planner.projects.commands import commands_of, file_of
-from idunno.planner.projects.differences import READS_ENV_FILE, bounded, required_variables, unread_env_file
+from idunno.planner.projects.differences import READS_ENV_FILE, bounded, unread_env_file
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts import private_values, servers, unapplied
 from idunno.planner.starts.chains import after_steps
@@ -39,9 +39,12 @@ class ContainerStart:
         self._config, self._build, self._options = config, build, options
         self._service = build.project.service if build else None
         self.settings = RunSettings(build.service if build else Recipe("", "service"))
-        self.variables = assignments(config.env or [])
+        own = self._own_variables()
+        self.defaults = own.defaults
+        self.variables = assignments(config.env or []) | own.defaults
         declared = self._declared_command()
         self.replacement, self.secrets = self._with_private_values(declared)  # it replaces ENTRYPOINT and CMD
+        self.secrets = own.secrets | self.secrets
         self.command = declared or (*(config.entrypoint or ()), *(config.cmd or ()))
         if options.release and build is not None and build.written is None and self.command:
             released = with_release(build, self.replacement or self.command, options)
@@ -63,12 +66,12 @@ class ContainerStart:
             return self._build.written.workers
         if self._commands:  # these also know the project's gunicorn.conf.py
             return self._commands[0].server.workers
-        variables = self.variables | self._options.variables
+        env = self.variables | self._options.variables
         for step in reversed(self._steps()):
             if (server := servers.invocation(step.source, step.words)) is not None:
-                defaults = servers.default_options(step.source, server.program, variables)
+                defaults = servers.default_options(step.source, server.program, env)
                 if server.program == "gunicorn":
-                    defaults += servers.gunicorn_arguments(step.source, variables)
+                    defaults += servers.gunicorn_arguments(step.source, env)
                 return replace(server, options=(*defaults, *server.options)).workers
             if count := re.search(r" --workers[ =]([0-9]{1,6})\b", " ".join(step.words)):  # such as MLflow's
                 return int(count[1])
@@ -87,8 +90,7 @@ class ContainerStart:
         return "Gradio" if any(_IMPORTS_GRADIO.search(text) for _, text in self._modules()) else ""
 
     def differences(self, supplied: Collection[str]) -> list[Finding]:
-        """One line each. Every user can read them, so they have no values. `supplied`: the names of
-        the version's variables."""
+        """One line each, without values. `supplied`: the names of the version's variables."""
         gpus = self._build.project.folder.gpus if self._build else 0
         supplied = {*supplied, *CARD_VARIABLES} if gpus else supplied
         found = [*self._of_image(), *self._of_service(supplied), *self.settings.differences()]
@@ -109,6 +111,30 @@ class ContainerStart:
         if any(READS_ENV_FILE.search(text.upper()) for _, text in self._modules()):
             return passed
         return passed | private_values.interpolated_names(self._build.service, passed)
+
+    def unsettled_env_file(self) -> Finding | None:
+        """Raises InvalidArgument, OSError."""
+        if (build := self._build) is None:
+            return None
+        folder, code = build.project.folder, dict(self._modules())
+        command = next(iter(self._commands), None)
+        of_start = variables.env_files_of_start(folder, [build.service], command, "\n".join(code.values()))
+        read = variables.env_files_read(folder.root, [*folder.skipped, *folder.files], code, of_start)
+        sent = {build.context.root / name for name in build.context.entries}
+        return variables.unsettled_env_file(
+            folder.root, [one for one in read if one not in sent], self._options, self.secrets
+        )
+
+    def _own_variables(self) -> variables.Variables:
+        """Those of its service. The image applies its own ENV, and one that idunno writes has all
+        but the credentials."""
+        own = variables.Variables()
+        if (build := self._build) is None:
+            return own
+        service = build.service if build.written else build.service.declared or build.service
+        for name, value in service.env.items():
+            own.add(name, value, self._options)
+        return replace(own, defaults={}) if build.written else own
 
     def _declared_command(self) -> Words:
         if self._build is not None and self._build.written is not None:  # its CMD has `--command`
@@ -177,8 +203,9 @@ class ContainerStart:
         service = self._service.declared or self._service  # the image applies its own ENV and WORKDIR
         source = service.source
         for name, value in service.env.items():
-            if name not in supplied and self._lacks(name, value):
-                yield _unset_variable(source, name, value)
+            if name not in supplied and self.variables.get(name) != value:
+                text = f"the variable {name} is not set: if the app needs it, add `--env` or `--secret`"
+                yield Finding(Kind.VARIABLE, source, text, subject=name)
         for file in () if self._options.env_file else service.env_files:
             yield unread_env_file(source, file, folder.root)
         if service.workdir not in ("/", self._recipe.workdir):
@@ -187,18 +214,6 @@ class ContainerStart:
         for volume in service.volumes:
             if not mounted_code(source, volume, folder.files) or lacks_code(self._recipe):
                 yield self._unmounted(source, volume)
-
-    def _lacks(self, name: str, value: str) -> bool:
-        """An empty variable is as good as none, unless the code requires it."""
-        if value or name in self.variables:
-            return self.variables.get(name) != value
-        return any(name in required_variables(text) for _, text in self._modules())
-
-
-def _unset_variable(source: str, name: str, value: str) -> Finding:
-    is_public = not value or ("$" not in value and not is_credential(name, value))
-    text = f"the variable {name} is not set: if the app needs it, add `--env` or `--secret`"
-    return Finding(Kind.VARIABLE, source, text, Remedy(env=((name, value),) if is_public else ()), name)
 
 
 def expected_config(build: Build | None) -> RunConfig:

@@ -58,7 +58,7 @@ def plan_container(path: str | Path, options: ProjectOptions, why_private: WhyPr
     for file in plan.files:
         if file.path is not None and (why := why_private(file.name, file.path)):
             raise InvalidArgument(
-                f"model.toml names {file.name}, so every user could read it, but it is private ({why}): use another file"
+                f"model.toml names {file.name}, so it would be uploaded, but it is private ({why}): use another file"
             )
     return plan
 

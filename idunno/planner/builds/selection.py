@@ -1,4 +1,4 @@
-"""Chooses the files of a build context: those of the owner's own build, without credentials."""
+"""Chooses the files of a build context: those of the owner's own build, without private ones."""
 
 from __future__ import annotations
 
@@ -27,9 +27,8 @@ from idunno.models.known.credential_files import (
 from idunno.models.known.credentials import is_credential
 from idunno.planner.builds.context import BuildContext
 from idunno.planner.builds.dockerignore import DockerIgnore
-from idunno.planner.projects.folder import HIDDEN, SCANNED_MAX, Folder, is_installed, joined, parents
-from idunno.planner.projects.local_databases import local_databases, served_logins
-from idunno.planner.projects.sending import CREDENTIALS
+from idunno.planner.projects.folder import HIDDEN, SCANNED_MAX, Folder, is_installed, joined
+from idunno.planner.projects.private_files import CREDENTIALS, IGNORED_DATA, ignored_tables
 from idunno.planner.starts.recipes import of_all_stages
 from idunno.planner.starts.shell import lines_of
 
@@ -67,6 +66,7 @@ class Selection:
         self._scan("", "")
         self._withhold_link_targets()
         self._withhold_logins()
+        self._withhold_ignored_tables()
         self._exposed = self._withhold_passwords()
 
     def empty_named_env_files(self) -> None:
@@ -82,32 +82,25 @@ class Selection:
     def warnings(self) -> Iterator[str]:
         """On what the image lacks, or should not have."""
         context = self.context
-        withheld = [name for name, why in context.left_out.items() if why in (CREDENTIALS, "unreadable")]
+        withheld = [name for name, why in context.left_out.items() if why in (CREDENTIALS, IGNORED_DATA, "unreadable")]
         withheld = [name for name in withheld if not ENV_FILE.fullmatch(name)]
         for name in self._named(withheld):
             why = context.left_out[name]
-            how = f"`!{name}` in {IGNORE} puts it into the image" if why == CREDENTIALS else "check its permissions"
+            how = "check its permissions" if why == "unreadable" else f"`!{name}` in {IGNORE} puts it into the image"
             yield f"the project uses {name}, which is left out ({why}): {how}"
         if exposed := [name for name in self._exposed if name in context.entries]:
             yield f"the build gets {some_of(exposed)}, which may hold credentials: use `--secret`"
-        if databases := [self._in_project(name) for name in self._local_databases()]:
-            yield f"the image gets {served_logins(databases)}"
         if links := context.outward_links():
             yield f"the image lacks the targets of the symbolic links {some_of(links)}: copy them into the project"
         small = [name for name in context.files() if 100 < context.entries[name].st_size < 200]
         if pointers := [name for name in small if (context.root / name).read_bytes().startswith(LFS_POINTER)]:
             yield f"the build gets only Git LFS pointers for {some_of(pointers)}: run `git lfs pull`"
 
-    def _local_databases(self) -> list[str]:
-        """Those that the Dockerfile copies, unless IGNORE asks for them."""
-        sizes = {name: self.context.entries[name].st_size for name in self.context.files()}
-        found = local_databases(self.context.root, sizes)
-        return [name for name in found if self._is_copied(name) and not self._is_wanted(name)]
-
-    def _is_copied(self, name: str) -> bool:
-        """A Dockerfile that idunno writes copies all."""
-        places = (name, *parents(name))
-        return not self._instructions or any(fnmatchcase(one, copied) for one in places for copied in self._copied)
+    def _withhold_ignored_tables(self) -> None:
+        """A Dockerfile that copies one by its name asks for it."""
+        for name in ignored_tables(self.context.root, self.context.files()):
+            if name not in self._copied and not self._is_wanted(name):
+                self.context.withhold(name, IGNORED_DATA)
 
     def _scan(self, directory: str, inherited: str) -> None:
         """`inherited`: why the folder is left out, except for the files that IGNORE asks for."""

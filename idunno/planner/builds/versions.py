@@ -29,7 +29,7 @@ from idunno.models.kinds import FoundModel
 from idunno.models.kinds.files import made_file
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.ignore_file import IGNORE
-from idunno.models.kinds.launch import Launch, Start
+from idunno.models.kinds.launch import DEFAULTS_SINCE, Launch, Start
 from idunno.models.kinds.run_files import RunFiles
 from idunno.models.kinds.upstream import ENGINES_SINCE, engine_of
 from idunno.models.known.credential_files import ENV_FILE, ENV_TEMPLATE
@@ -91,6 +91,7 @@ def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint
     launch = Launch(
         route=options.route,
         env=dict(options.env),
+        defaults=plan.exported.defaults if plan.exported else start.defaults,
         workers=workers,
         start=Start(differences=tuple(str(one.public) for one in differences)),
         container=container,
@@ -99,12 +100,15 @@ def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint
     entry = {"entry": "", "api": "", "runtime": WEB, "launch": msgspec.to_builtins(launch, order="sorted")}
     env_file = _unused_env_file(build, options, start) if build else None
     left_out = [left_out_env_file(env_file)] if env_file else []
+    if (refusal := start.unsettled_env_file()) is not None:
+        env_file, left_out = Path(refusal.subject), [refusal]
+    since = ENGINES_SINCE if launch.engine else CONTAINERS_SINCE
     framework = container.framework
     return FoundModel(
         WEB,
         [*plan.files, made_file(ENTRY, json.dumps(entry).encode())],
         [f"{framework} keeps its sessions in one process, so its command counts as one worker"] if framework else [],
-        machine_version=ENGINES_SINCE if launch.engine else CONTAINERS_SINCE,
+        machine_version=DEFAULTS_SINCE if launch.defaults else since,
         findings=[*left_out, *map(Finding.plain, _warnings(plan, container)), *differences],
         unused_env_file=env_file,
         secrets=start.secrets,
@@ -138,9 +142,6 @@ def _supplied(plan: ContainerPlan) -> set[str]:
 
 
 def _warnings(plan: ContainerPlan, container: Container) -> Iterator[str]:
-    command = plan.options.command or " ".join(container.command)
-    if redacted(command).count("***") > len(re.findall(r"\$\{?\w", command)):  # a variable is no value
-        yield "every user can read the container's command, which may hold credentials: use `--secret`"
     if _ignores_arguments(container.command, len(plan.options.arguments)):
         yield "the entry point is a line for a shell, which ignores the arguments after `--`: use `--command` instead"
     if plan.build is not None:

@@ -28,7 +28,7 @@ class InvalidYaml(Unreadable):
 class Origin(Enum):
     """Where a variable gets its value."""
 
-    OPTION = auto()  # `--env` or a setting, which every user can read
+    OPTION = auto()  # `--env` or a setting
     GIVEN_FILE = auto()  # `--env-file`
     PROJECT_FILE = auto()  # such as .env
     SHELL = auto()

@@ -182,16 +182,17 @@ def _read_for_tool(
     if not (is_locked or tools.is_pylock(file)):
         listing.unlocked = list(map(line_of, (one for one in listed if not one.requirement.startswith("-"))))
 
-    member = ""
+    member, later = "", None
     for one in listed:
         if isinstance(one.source, Path) and one.source.resolve() != file.parent.resolve():
             _add_local_for_tool(project, listing, one, file, is_locked=is_locked)
             member = name_of(one.requirement) if app.resolve().is_relative_to(one.source.resolve()) else member
+            later = listing.pip.own.values()
         elif isinstance(one.source, Path) and (listing.tool == "pipenv" or tools.is_pylock(file)):
             _add_local_for_tool(project, listing, one, file, is_locked=is_locked)
         elif not one.requirement.startswith("-"):
             listing.packages.append(line_of(Listed(one.requirement, one.markers)))
-    listing.arguments = tools.arguments(listing.tool, file, selection, is_locked=is_locked, member=member)
+    listing.arguments = tools.arguments(listing.tool, file, selection, is_locked=is_locked, member=member, later=later)
 
 
 def _of_pdm_lock(listing: Listing, lock: Path, selection: Selection) -> Iterator[Listed]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
@@ -43,8 +44,17 @@ def is_pylock(file: Path) -> bool:
     return bool(re.fullmatch(r"pylock\.(.*\.)?toml", file.name))
 
 
-def arguments(tool: str, file: Path, selection: Selection, *, is_locked: bool, member: str = "") -> list[str]:
-    """Those that install all but the project's own code. `member`: of uv's workspace."""
+def arguments(
+    tool: str,
+    file: Path,
+    selection: Selection,
+    *,
+    is_locked: bool,
+    member: str = "",
+    later: Collection[str] | None = None,
+) -> list[str]:
+    """Those that install all but the project's own code. `member`: of uv's workspace. `later`: the
+    local packages that are installed after the code; None: the list has no local package."""
     groups = [name for name in selection.groups if name != MAIN]
     flags = [*(f"--group={name}" for name in groups), *(f"--extra={name}" for name in selection.extras)]
     if is_pylock(file):
@@ -52,7 +62,10 @@ def arguments(tool: str, file: Path, selection: Selection, *, is_locked: bool, m
     if tool == "uv":
         flags += ["--frozen"] if is_locked else []
         flags += [f"--package={member}"] if member else []
-        return ["sync", "--inexact", "--compile-bytecode", "--no-install-local", "--no-default-groups", *flags]
+        skipped = ["--no-install-local"]  # it also skips wheels and source archives
+        if later is not None:
+            skipped = ["--no-install-workspace", *(f"--no-install-package={name}" for name in later)]
+        return ["sync", "--inexact", "--compile-bytecode", *skipped, "--no-default-groups", *flags]
     if tool == "poetry":
         extras = [f"--extras={name}" for name in selection.extras]
         return ["install", "--no-root", "--no-directory", "--compile", f"--only={','.join([MAIN, *groups])}", *extras]

@@ -34,9 +34,10 @@ from idunno.planner.dockerfiles.syntax import APP, in_app
 from idunno.planner.dockerfiles.torch_index import with_usual_probe
 from idunno.planner.packages.own_package import PROJECT_FILES
 from idunno.planner.projects.commands import recipes_in
-from idunno.planner.projects.differences import unread_env_file, unset_secret
+from idunno.planner.projects.differences import unread_env_file
 from idunno.planner.projects.folder import joined, parents
 from idunno.planner.projects.services import folder_for
+from idunno.planner.projects.variables import unset_secret
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts import programs
 from idunno.planner.starts.chains import after_steps
@@ -226,7 +227,7 @@ def _variables(project: Project, serving: Serving, listing: Listing) -> dict[str
             is_left_empty = not value and name.isidentifier() and declared is serving.recipe
             if is_left_empty or (is_literal and not is_credential(name, value)):
                 variables[name] = value
-            else:
+            elif not (is_literal and declared is serving.recipe):  # that is a secret of the version
                 project.findings.append(unset_secret(declared.source, name))
     return variables
 

@@ -1,9 +1,8 @@
 # What a project declares, and idunno does not apply.
 #
 # Rule 1: each difference is one line, which begins with its file. A plain app has none.
-# Rule 2: every user can read a version, but not the project's build files. So the stored form of a
-#         line has only names, small numbers and the project's files: any other word may be a
-#         password.
+# Rule 2: a version lacks the project's build files. So the stored form of a line has only names,
+#         small numbers and the project's files: any other word may be a password.
 from __future__ import annotations
 
 import os
@@ -19,9 +18,8 @@ from msgspec.structs import replace
 from idunno.base.text import some_of
 from idunno.models.findings import Finding, Gain, Kind, Remedy
 from idunno.models.hosted.containers import RELEASE
-from idunno.models.hosted.variables import READ_AT_START
 from idunno.models.known.credential_files import ENV_TEMPLATE
-from idunno.models.known.credentials import is_credential, redacted
+from idunno.models.known.credentials import redacted
 from idunno.models.requirements import indexes
 from idunno.planner.packages.known_packages import NAMES
 from idunno.planner.projects.declarations import Declarations
@@ -34,16 +32,8 @@ from idunno.planner.starts.shell import Words, lines_of
 from idunno.planner.starts.volumes import mounted_code, unmounted
 
 DIFFERENCES_MAX: Final = 50
-_OF_THE_IMAGE: Final = re.compile(
-    r"PYTHON(UNBUFFERED|DONTWRITEBYTECODE|FAULTHANDLER|IOENCODING|UTF8|PATH|_VERSION)=.*|PYTHONHASHSEED=random"
-    r"|((PIP|PIPENV|POETRY|UV|DEBIAN|FLASK_RUN)_\w+|(FLASK|QUART)_APP|VIRTUAL_ENV|PATH|PORT|HOST|(APP_)?HOME)=.*"
-    r"|(APP_MODULE|WEB_CONCURRENCY|GUNICORN_CMD_ARGS|UVICORN_(HOST|PORT|WORKERS))=.*|FLASK_ENV=production"
-    r"|(LANG|LC_\w+)=(C|en_US)\b.*"
-)
-"""The variables that change no response, or that idunno has read as a part of the command."""
 READS_ENV_FILE: Final = re.compile(r"""DOTENV|ENV_FILE|READ_ENV|BASESETTINGS|\.ENV[\w.]*["']""")
 """For code in upper case."""
-_NAMES_INDEX: Final = re.compile(r"(PIP|UV)_\w*(INDEX|INDEX_URL|FIND_LINKS)|PIPENV_PYPI_MIRROR")
 _PLAIN_BASE: Final = re.compile(r"(.*/)?(python\d*|uv|uvicorn-gunicorn[\w-]*|custom)([:@].*)?|")
 _WEBSOCKET: Final = re.compile(
     r"(?m)^[^#\n]*?(@[\w.]*websocket\w*\(|@sock\w*\.route\(|WebSocketRoute\(|add_\w*websocket\w*\(|SocketIO\("
@@ -75,12 +65,14 @@ class Given(NamedTuple):
     directory: str
 
 
-def differences(declared: Declarations, modules: Sequence[str], given: Given) -> list[Finding]:
+def differences(
+    declared: Declarations, modules: Sequence[str], given: Given, of_variables: Sequence[Finding]
+) -> list[Finding]:
     folder = declared.folder
     found = [
         *_of_start(declared, given),
         *_of_other_commands(declared),
-        *_of_variables(declared, modules, given),
+        *(one for one in of_variables if one.kind != Kind.UNSETTLED and one.subject not in given.variables),
         *(one for recipe in declared.recipes for one in _of_recipe(folder, recipe, given)),
         *_of_volumes(declared),
         *_of_other_files(declared),
@@ -143,43 +135,6 @@ def _of_other_commands(declared: Declarations) -> Iterator[Finding]:
         line = " ".join(words).removeprefix("sh -c ")
         fate, gain = f"is not applied, because {why}", "" if chosen else Gain.COMMANDS
         yield _quoting(declared.folder, Kind.COMMAND, recipe.source, line.split(), fate, gain)
-
-
-def _of_variables(declared: Declarations, modules: Sequence[str], given: Given) -> Iterator[Finding]:
-    code = "".join(map(declared.folder.text, modules))
-    required = required_variables(code)
-    if declared.choice.script:
-        required.discard("PORT")
-    workdirs = {recipe.workdir for recipe in declared.recipes}
-    for name, (source, value) in declared.variables().items():
-        if _NAMES_INDEX.fullmatch(name):
-            for url in (one for one in value.split() if "://" in one and not indexes.is_pypi(one)):
-                text = f"the index {indexes.shown(url)} is not used: workers use their own pip's"
-                yield Finding.outside_container(Gain.ANY_PACKAGES, text, source, Kind.SETTING)
-            continue
-        is_of_the_image = _OF_THE_IMAGE.fullmatch(f"{name}={value}") or (value in workdirs and name not in code)
-        if name in given.variables or ((is_of_the_image or not value) and name not in required):
-            continue
-        unset = f"the variable {name} is not set"
-        if (value and is_credential(name, value)) or "$" in value:
-            yield unset_secret(source, name)
-        elif READ_AT_START.fullmatch(name):
-            text = f"{name}={value} is not applied"
-            yield Finding.outside_container(Gain.VARIABLES, text, source, Kind.SETTING)
-        else:
-            text = f"{unset}: if the app needs it, add --env {shlex.quote(f'{name}={value}')}"
-            public_text = text if _is_public(declared.folder, value) else unset
-            yield Finding(Kind.VARIABLE, source, text, Remedy(container=Gain.VARIABLES), name, public_text)
-
-
-def required_variables(code: str) -> set[str]:
-    """Those that the code reads without a default."""
-    return set(re.findall(r"environ\[.(\w+).\]", code)) - {"PATH", "HOME"}
-
-
-def unset_secret(source: str, name: str) -> Finding:
-    text = f"the variable {name} is not set: if the app needs it, add --secret {shlex.quote(name)}"
-    return Finding(Kind.VARIABLE, source, text, subject=name)
 
 
 def left_out_env_file(path: Path) -> Finding:

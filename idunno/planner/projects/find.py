@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -25,30 +25,34 @@ from idunno.models import model_toml
 from idunno.models.configs import PRESETS
 from idunno.models.findings import Finding, Gain, Kind, Offer, Refusal, Remedy, findings_of, with_findings
 from idunno.models.hosted.web import WEB
-from idunno.models.kinds import WITH_OWN_STEPS, FoundModel, find_model, kind
-from idunno.models.kinds.files import files_in, made_file, model_file
+from idunno.models.kinds import BUILT_IN, WITH_OWN_STEPS, FoundModel, find_model, kind
+from idunno.models.kinds.code_paths import CodePaths
+from idunno.models.kinds.files import REQUIREMENTS, files_in, made_file, model_file
 from idunno.models.kinds.folders import ENTRY, whole
 from idunno.models.kinds.ignore_file import IGNORE
-from idunno.models.kinds.launch import Launch, Start
+from idunno.models.kinds.launch import DEFAULTS_SINCE, Launch, Start
 from idunno.models.kinds.repositories import Choices
 from idunno.models.kinds.run_files import RunFiles
-from idunno.models.kinds.usage import is_model_file
+from idunno.models.kinds.usage import is_model_file, modules_of, used_files
 from idunno.models.known.credential_files import ENV_FILE, ENV_TEMPLATE
 from idunno.planner.compat import stored_findings
 from idunno.planner.packages import own_python
 from idunno.planner.packages.choosing import LISTS, Packages, packages_of
 from idunno.planner.packages.selection import DEVELOPMENT
-from idunno.planner.projects import apps, own_servers, saved_models, sending
+from idunno.planner.projects import apps, own_servers, saved_models, sending, variables
 from idunno.planner.projects.apps import App
+from idunno.planner.projects.commands import recipes_in
 from idunno.planner.projects.declarations import declared_pythons
 from idunno.planner.projects.differences import READS_ENV_FILE, left_out_env_file
 from idunno.planner.projects.drafts import draft_advice
 from idunno.planner.projects.folder import HIDDEN, Folder, parents
-from idunno.planner.projects.local_databases import served_logins
+from idunno.planner.projects.private_files import CREDENTIALS, credentials_among, private_files
 from idunno.planner.projects.services import folder_for
 from idunno.planner.projects.web_app import web_version
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.runs.supplied import names_in
+
+_PACKAGED: Final = ("mlflow", "bentoml", "mlserver", "torchserve", "sparkml")
 
 
 def find_project(path: Path, api: str, choices: Choices, options: ProjectOptions) -> FoundModel:
@@ -315,22 +319,22 @@ def _finished(
     if folder is not None and folder.skipped.get(entry) == IGNORE:
         raise InvalidArgument(f"{IGNORE} names {entry}, which is the model in {root}: deploy another file")
     found = _without_env_file(found, options.env_file)
-    if folder is not None:
-        found = _without_credential_stores(folder, found, launch, options)
+    is_export = ENTRY in folder.files if folder else root.is_dir()
+    if found.runtime != WEB and not is_export:  # an app's files have passed the same filter
+        if folder is not None and found.runtime == "python":
+            found, launch = _with_variables(folder, found, options)
+        found = _without_private_files(root, found, folder, [*launch.defaults.values()], options)
     if kind(found.runtime).runs_code:
         found, launch = _with_environment(root, found, launch, options, folder, is_discovered=is_discovered)
-    if folder is not None and (exposed := some_of(sending.exposed(folder, found.files))):
-        warning = f"warning: every user can read {exposed}, which may hold credentials: see `idunno docs projects`"
-        found = replace(found, notes=[*found.notes, warning])
-    if folder is not None and (databases := sending.ignored_databases(folder, found.files)):
-        found = replace(found, notes=[*found.notes, f"warning: the version gets {served_logins(databases)}"])
 
     launch = msgspec.structs.replace(launch, route=options.route or launch.route, env={**launch.env, **options.env})
     found = _with_launch(found, launch, folder, is_discovered=is_discovered)
     found = replace(found, left_out=_left_out(found, folder, is_discovered=is_discovered))
-    if options.env_file or not any(file.name.endswith(".py") for file in found.files):
+    if is_export or not any(file.name.endswith(".py") for file in found.files):
         return found
-    return _with_env_warning(root, found, folder, options)
+    if (refusal := _unsettled_env_file(root, found, folder, options)) is not None:
+        return replace(found, findings=[refusal, *found.findings], unused_env_file=Path(refusal.subject))
+    return found if options.env_file else _with_env_warning(root, found, folder, options)
 
 
 def _with_environment(
@@ -387,22 +391,69 @@ def _without_env_file(found: FoundModel, env_file: Path | None) -> FoundModel:
     return replace(found, files=files, left_out={**found.left_out, **private})
 
 
-def _without_credential_stores(
-    folder: Folder, found: FoundModel, launch: Launch, options: ProjectOptions
+def _with_variables(folder: Folder, found: FoundModel, options: ProjectOptions) -> tuple[FoundModel, Launch]:
+    """For a model's own code. The image around it may be a server's, so the code must name them."""
+    recipes = [one for one in recipes_in(folder) if "/" not in one.source and (one.kind == "image" or one.dockerfile)]
+    code = "\n".join(_code_of(found).values()) if recipes else ""
+    own, words = variables.for_sandbox(folder, recipes, None, code, "", options), set(re.findall(r"\w+", code))
+    found = replace(
+        found,
+        secrets={name: value for name, value in own.secrets.items() if name in words},
+        findings=[*found.findings, *(one for one in own.findings if one.subject in words)],
+    )
+    return found, Launch(defaults={name: value for name, value in own.defaults.items() if name in words})
+
+
+def _code_of(found: FoundModel) -> dict[str, str]:
+    """The text of each module that it runs."""
+    paths = {file.name: file.path for file in found.files if file.path and file.name.endswith(".py")}
+    entry = _entry(found)["entry"]
+    names = found.modules or modules_of(
+        paths, [entry] if entry in paths else paths if found.runtime in _PACKAGED else ()
+    )
+    return {name: paths[name].read_text(errors="replace") for name in names if name in paths}
+
+
+def _without_private_files(
+    root: Path, found: FoundModel, folder: Folder | None, values: Sequence[str], options: ProjectOptions
 ) -> FoundModel:
-    values = [*found.run_files.toml.env.values(), *options.variables.values(), *(launch.start or Start()).arguments]
-    if options.env_file and options.env_file.is_file():
-        values.append(options.env_file.read_text(errors="ignore"))
-    unnamed = sending.unnamed_stores(folder, [file.name for file in found.files], values)
-    if not (withheld := [name for name in unnamed if name not in options.kept_files]):
-        return found
-    how = f"if the code needs one, `!{withheld[0]}` in {IGNORE} sends it, for all users to read"
+    """A tool has chosen the files of a packaged model, whose tables are a part of it."""
+    toml, entry, top = found.run_files.toml, _entry(found)["entry"], root if root.is_dir() else root.parent
+    declared = {entry, REQUIREMENTS, model_toml.NAME, toml.example, toml.labels_file}
+    paths = {file.name: file.path for file in found.files if file.path}
+    files = {name: path for name, path in paths.items() if name not in declared and path != root}
+    trees = modules_of(paths, [entry]) if files and entry in paths else {}
+    code = CodePaths(trees)
+
+    def named() -> Collection[str]:
+        if folder is None:  # a single file takes along only what it names
+            return files
+        given = [*values, *toml.env.values(), *options.variables.values()]
+        given += (
+            [options.env_file.read_text(errors="ignore")] if options.env_file and options.env_file.is_file() else []
+        )
+        used = used_files(paths, [entry], set(files))
+        return {*used, *options.kept_files, *sending.named_files(folder, list(trees), code, given)}
+
+    if found.runtime in _PACKAGED or kind(found.runtime).select is not None or found.runtime not in BUILT_IN:
+        private = dict.fromkeys(credentials_among(top, files), CREDENTIALS)
+    else:
+        private = private_files(top, files, named)
     return replace(
         found,
-        files=[file for file in found.files if file.name not in withheld],
-        left_out={**found.left_out, **dict.fromkeys(withheld, sending.CREDENTIALS)},
-        findings=[*found.findings, Finding.plain(f"left out as credentials: {some_of(withheld)}; {how}")],
+        files=[file for file in found.files if file.name not in private],
+        left_out={**found.left_out, **private},
+        findings=[*found.findings, *(sending.unsent(private, code) if private else ())],
     )
+
+
+def _unsettled_env_file(
+    root: Path, found: FoundModel, folder: Folder | None, options: ProjectOptions
+) -> Finding | None:
+    top = folder.root if folder else root.parent
+    left_out = found.left_out if folder else [one.name for one in top.glob("*.env*")]
+    read = variables.env_files_read(top, left_out, _code_of(found), found.env_files)
+    return variables.unsettled_env_file(top, read, options, found.secrets)
 
 
 def _with_packages(found: FoundModel, launch: Launch, packages: Packages) -> tuple[FoundModel, Launch]:
@@ -412,7 +463,7 @@ def _with_packages(found: FoundModel, launch: Launch, packages: Packages) -> tup
         notes=[*found.notes, *packages.notes],
         noted=packages.findings,
         machine_version=max(found.machine_version, packages.machine_version),
-        left_out={**found.left_out, **dict.fromkeys(packages.withheld, sending.CREDENTIALS)},
+        left_out={**found.left_out, **dict.fromkeys(packages.withheld, CREDENTIALS)},
     )
     added = [folder for folder in packages.path if folder != launch.directory]
     return found, msgspec.structs.replace(launch, path=tuple(dict.fromkeys([*launch.path, *added])))
@@ -429,7 +480,8 @@ def _with_launch(found: FoundModel, launch: Launch, folder: Folder | None, *, is
         return replace(found, files=list(files.values()))
     entry |= {"runtime": found.runtime, "hidden": hidden, "launch": msgspec.to_builtins(launch, order="sorted")}
     files[ENTRY] = made_file(ENTRY, json.dumps(entry).encode())
-    return replace(found, files=list(files.values()), machine_version=max(found.machine_version, 8))
+    since = DEFAULTS_SINCE if launch.defaults else 8
+    return replace(found, files=list(files.values()), machine_version=max(found.machine_version, since))
 
 
 def _left_out(found: FoundModel, folder: Folder | None, *, is_discovered: bool) -> dict[str, str]:

@@ -1,13 +1,9 @@
-# Which files of a discovered project are sent. Every user can read them.
+# Which files of a discovered project are sent.
 #
-# Rule 1: credentials stay behind even if the code names them. Only .idunnoignore sends them.
-# Rule 2: data, notebooks, tests and build files are sent only if the app names them. All else is
-#         sent, since a library may open it.
-# Rule 3: tools' logins and copies of env files are sent only if the code names them, also from a
-#         model's folder. Earlier releases sent them, so a project may rely on one.
+# Rule 1: data, notebooks, tests and build files are sent only if the app names them.
+# Rule 2: all else is sent, since a library may open it, unless private_files.py keeps it back.
 from __future__ import annotations
 
-import os
 import posixpath
 import re
 from collections import Counter
@@ -17,22 +13,22 @@ from typing import Final
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
 from idunno.models import model_toml
+from idunno.models.findings import Finding, Kind
 from idunno.models.kinds.code_paths import CodePaths
 from idunno.models.kinds.files import FILES_MAX, made_file, model_file
 from idunno.models.kinds.folders import ENTRY, whole
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.usage import FileNames, is_model_file
-from idunno.models.known.credential_files import CONFIGURATION, has_password, is_credential_file, is_credential_store
+from idunno.models.known.credential_files import CONFIGURATION
 from idunno.planner.projects.folder import HIDDEN, TESTS, Folder, joined, parents
-from idunno.planner.projects.local_databases import local_databases
+from idunno.planner.projects.private_files import CREDENTIALS as CREDENTIALS
+from idunno.planner.projects.private_files import DATA, PAGES, private_files
 
-CREDENTIALS: Final = "credentials"
 PLACEHOLDER: Final = ".keep"
 PLACEHOLDERS_MAX: Final = 50
 SMALL_BYTES_MAX: Final = 10_000_000
 """A lookup table, rather than training data."""
-_PAGES: Final = re.compile(r"(?i)(^|/)(static|templates?|public|assets)/")
 _WRITTEN: Final = re.compile(r"^(?!.*static/)(.*/)?(uploads?|logs?)/|\.log$")
 """An app names these by a pattern because it writes them."""
 _UNLESS_NAMED: Final = {
@@ -43,10 +39,7 @@ _UNLESS_NAMED: Final = {
         r"(?i)(^|/)((docker|container|proc|pip|make|jenkins)file|(docker-)?compose|pylock|pyproject)([.-](?!py$)[^/]*)?$"
         r"|\.(lock|sh|tf|pyc)$"
     ),
-    "data that the app does not name": re.compile(
-        r"(?i)\.(csv|tsv|jsonl|ndjson|parquet|feather|arrow|avro|orc|arff|xls[xm]?|ods|sqlite3?|db|duckdb|dump)"
-        r"(\.(gz|bz2|xz|zst))?$|\.(zip|tar|tar\.gz|tgz|rar|7z)$|(^|/)(data|datasets?|uploads?|logs?)/(?!.*\.py$)"
-    ),
+    "data that the app does not name": DATA,
 }
 
 
@@ -100,6 +93,9 @@ def _words(texts: Sequence[str]) -> set[str]:
 def choose_files(folder: Folder, named: set[str], *, only_named: bool) -> tuple[list[ModelFile], dict[str, str]]:
     """The files to send, and why the others stay. Raises InvalidArgument, OSError."""
     reasons = {name: _why_not(folder, name, name in named, only_named) for name in folder.files if name != ENTRY}
+    wanted = {name: folder.files[name] for name, why in reasons.items() if not why}
+    if len(wanted) <= FILES_MAX or only_named:
+        reasons |= private_files(folder.root, wanted, lambda: named)
     sent = [name for name, why in reasons.items() if not why]
     if len(sent) > FILES_MAX:
         if not only_named:
@@ -139,56 +135,25 @@ def placeholders(folder: Folder, sent: Collection[str], code: CodePaths) -> list
     return [made_file(f"{name}/{PLACEHOLDER}", b"") for name in names[: min(PLACEHOLDERS_MAX, FILES_MAX - len(sent))]]
 
 
-def exposed(folder: Folder, sent: Sequence[ModelFile]) -> list[str]:
-    """The sent files that seem to hold credentials, unless .idunnoignore asks for them."""
-    names = [
-        file.name for file in sent if file.path and file.name in folder.files and not folder.ignore.sends(file.name)
-    ]
-    stores = credential_stores(folder, names)
-    return [
-        name
-        for name in names
-        if name in stores or is_credential_file(name, folder.text) or has_password(name, folder.text)
-    ]
-
-
-def ignored_databases(folder: Folder, sent: Sequence[ModelFile]) -> list[str]:
-    """The sent databases that Git ignores, unless .idunnoignore asks for them. Raises OSError."""
-    sizes = {file.name: file.size for file in sent if file.path and file.name in folder.files}
-    return [name for name in local_databases(folder.root, sizes) if not folder.ignore.sends(name)]
-
-
-def credential_stores(folder: Folder, names: Collection[str]) -> list[str]:
-    """The files of rule 3 among these. If .env is a link to config/live, then that file is one."""
-    links = [name for name in (*folder.skipped, *folder.files) if is_credential_store(name)]
-    targets = {os.path.realpath(folder.root / name) for name in links if os.path.islink(folder.root / name)}
-    root = folder.root.resolve()
-    folders = tuple(f"{name}/" for name in folder.folders if is_credential_store(name))
-    found = (name for name in names if name in links or name.startswith(folders) or str(root / name) in targets)
-    return [name for name in found if name in folder.files and not folder.ignore.sends(name)]
-
-
-def unnamed_stores(folder: Folder, sent: Collection[str], values: Sequence[str]) -> list[str]:
-    """Those that neither a sent module nor one of the deployer's `values` names."""
-    if not (stores := credential_stores(folder, sent)):
-        return []
-    modules = [name for name in sent if name.endswith(".py") and name in folder.files]
-    named = named_files(folder, modules, CodePaths({name: folder.tree(name) for name in modules}), values)
-    return [name for name in stores if name not in named]
+def unsent(left_out: Mapping[str, str], code: CodePaths) -> Iterator[Finding]:
+    """On the files that the code names, and does not get."""
+    parts = {part for word in code.words() for part in word.split("/") if "." in word}
+    for name, why in left_out.items():
+        if posixpath.basename(name.rstrip("/")) in parts and ".env" not in name and why != IGNORE:
+            text = f"the code names {name}, which is left out ({why}): `!{name}` in {IGNORE} sends it"
+            yield Finding(Kind.MISSING_FILE, "", text, subject=name)
 
 
 def _why_not(folder: Folder, name: str, is_named: bool, only_named: bool) -> str:
     if folder.ignore.sends(name):
         return ""
-    if not (is_named or _PAGES.search(name) or re.fullmatch(r"wheels/.*\.whl", name)):
+    if not (is_named or PAGES.search(name) or re.fullmatch(r"wheels/.*\.whl", name)):
         why = next((why for why, pattern in _UNLESS_NAMED.items() if pattern.search(name)), "")
         if why.startswith("data") and is_model_file(folder.files[name]) and "model" in name.lower():
             why = ""
         if why or only_named:
             return why or "not named by the app"
-        if not name.endswith(".py") and has_password(name, folder.text):
-            return CREDENTIALS
-    return CREDENTIALS if is_credential_file(name, folder.text) else ""
+    return ""
 
 
 def summary(left_out: Mapping[str, str], sent: Collection[str]) -> Iterator[str]:

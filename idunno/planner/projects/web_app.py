@@ -24,11 +24,10 @@ from idunno.models.kinds.survey_cache import Section
 from idunno.models.kinds.usage import used_files
 from idunno.models.known import weights
 from idunno.models.known.credential_files import PRODUCTION_ENV_FILE
-from idunno.models.known.credentials import redacted
 from idunno.models.known.imports import IMPORTS
 from idunno.models.known.pythons import STANDARD_MODULES
 from idunno.planner.packages.choosing import LISTS
-from idunno.planner.projects import scripts, sending, starting
+from idunno.planner.projects import private_files, scripts, sending, starting, variables
 from idunno.planner.projects.apps import App, json_routes
 from idunno.planner.projects.declarations import Declarations
 from idunno.planner.projects.differences import Given, differences
@@ -58,28 +57,33 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
     marked = _marked(folder, modules)
 
     launch = _launch(declared, marked)
-    of_compose = _secrets_of_compose(declared, launch, options)
+    text = "\n".join(map(folder.text, modules))
+    own = variables.for_sandbox(folder, declared.recipes, choice.command, text, launch.directory, options)
+    own.findings = [one for one in own.findings if not (choice.script and one.subject == "PORT")]  # workers set it
+    of_compose = own.secrets | _secrets_of_compose(declared, launch, options)
     # The name's settings may change, so they hide a difference only where it is shown.
     in_env_file = re.findall(r"(?m)^\W*(?:export )?(\w+)\s*=", secrets)
-    variables = {*settings.env, *options.env, *options.access.secret_names, *in_env_file, *of_compose}
-    given = Given(variables, bool(options.env_file), settings.timeout_s, launch.directory)
-    differing = differences(declared, modules, given)
+    supplied = {*settings.env, *options.env, *options.access.secret_names, *in_env_file, *of_compose}
+    given = Given({*supplied, *own.defaults}, bool(options.env_file), settings.timeout_s, launch.directory)
+    differing = differences(declared, modules, given, own.findings)
+    unsettled = [one for one in own.findings if one.kind == Kind.UNSETTLED and one.subject not in supplied]
     start = replace(
         _start(choice, launch),
         server=_server(declared),
         pythons=declared.pythons(),
         differences=tuple(str(one.public) for one in differing),
     )
-    launch = replace(launch, workers=choice.server.workers, start=start)
+    launch = replace(launch, defaults=own.defaults, workers=choice.server.workers, start=start)
 
-    named = sending.named_files(folder, used, code, [*env.values(), *start.arguments, secrets, *of_compose.values()])
+    values = [*own.defaults.values(), *env.values(), *start.arguments, secrets, *of_compose.values()]
+    named = sending.named_files(folder, used, code, values)
     files, left_out = sending.choose_files(folder, named, only_named=only_named)
     if kept := sorted(options.kept_files & _unnamed(left_out)):
         files, left_out = sending.choose_files(folder, named.union(kept), only_named=only_named)
     sent = {file.name: file for file in (*files, *toml_files(folder.root / model_toml.NAME))}
 
     notes = [_serving(app, choice, launch.directory, settings.threads)]
-    lacks = [*differing, *_unsent(folder.skipped | left_out, code)]
+    lacks = [*differing, *unsettled, *sending.unsent(folder.skipped | left_out, code)]
     if kept:
         notes.append(f"{some_of(kept)} is sent again, because a secret may name it; {IGNORE} changes that")
     lacks += map(Finding.plain, _unsent_for_secrets(folder, _unnamed(left_out), options.config.secrets))
@@ -89,9 +93,6 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
             notes.append(f"{same} is also sent as {name}, where the app looks for it")
         elif weights.OF_AN_APP.fullmatch(path):
             lacks.append(Finding(Kind.MISSING_FILE, "", _missing_model(folder, path, modules), subject=path))
-    if redacted(arguments := " ".join(start.arguments)) != arguments:
-        text = f"every user can read the arguments of {start.script}, which may hold credentials: use `--secret`"
-        lacks.append(Finding.plain(text))
     if links := links_out(folder.root, files):
         notes.append(f"symbolic links point outside {folder.root}, and their targets are uploaded: {some_of(links)}")
     if not options.route and (routes := json_routes(folder, modules)):
@@ -109,6 +110,7 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
         modules=modules,
         secrets=of_compose,
         installed_lists=declared.installed_lists(),
+        env_files=list(variables.env_files_of_start(folder, declared.recipes, choice.command, text)),
     )
     return found, launch
 
@@ -286,7 +288,9 @@ def _missing_model(folder: Folder, path: str, modules: Sequence[str]) -> str:
 
 def _unnamed(left_out: Mapping[str, str]) -> set[str]:
     """The files that are left out only because nothing names them."""
-    return {name for name, why in left_out.items() if why != sending.CREDENTIALS}
+    return {
+        name for name, why in left_out.items() if why not in (private_files.CREDENTIALS, private_files.IGNORED_DATA)
+    }
 
 
 def _unsent_for_secrets(folder: Folder, unnamed: set[str], secrets: Sequence[str]) -> Iterator[str]:
@@ -305,13 +309,5 @@ def _unsent_for_secrets(folder: Folder, unnamed: set[str], secrets: Sequence[str
         if files := sorted(unnamed & sending.named_files(folder, [], CodePaths({}), [text])):
             yield (
                 f"{name} names {some_of(files)}, which is left out: if the app needs it, "
-                f"`!{files[0]}` in {IGNORE} sends it, for all users to read"
+                f"`!{files[0]}` in {IGNORE} sends it"
             )
-
-
-def _unsent(left_out: Mapping[str, str], code: CodePaths) -> Iterator[Finding]:
-    parts = {part for word in code.words() for part in word.split("/") if "." in word}
-    for name, why in left_out.items():
-        if posixpath.basename(name.rstrip("/")) in parts and ".env" not in name and why != IGNORE:
-            text = f"the app names {name}, which is left out ({why}): `!{name}` in {IGNORE} sends it, for all users to read"
-            yield Finding(Kind.MISSING_FILE, "", text, subject=name)

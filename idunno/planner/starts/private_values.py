@@ -159,7 +159,7 @@ def _unpassable(recipe: Recipe, name: str, options: ProjectOptions) -> InvalidAr
     if recipe.dockerfile and not options.container:
         command = replace(options, container=True, web="").deploy_command()
         return InvalidArgument(f"{problem}: deploy it in a container\n\n{command}")
-    return InvalidArgument(f"{problem}: if every user may read it, write it there or add `--env {name}=VALUE`")
+    return InvalidArgument(f"{problem}: if it is no secret, write it there or add `--env {name}=VALUE`")
 
 
 def _expanding(words: Words, names: Collection[str]) -> Words:

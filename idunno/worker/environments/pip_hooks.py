@@ -42,7 +42,8 @@ _CUDA_TORCH: Final = re.compile(r"torch-([^-+]+-.*manylinux.*x86_64|[^-]+\+cu\d)
 
 
 def install(wanted: Wanted) -> None:
-    """Make pip look up all requirements first, and with a mode take turns with a Fitting."""
+    """Make pip look up all requirements first, apply known limits, and with a mode take turns
+    with a Fitting."""
     resolver = _pip("resolution.resolvelib.resolver").Resolver
     original, files = resolver.resolve, IndexFiles()
 
@@ -69,7 +70,9 @@ def install(wanted: Wanted) -> None:
             why = _no_wheel(lacking, fitting, wanted)
             _refuse(why, wanted, "" if python else Gain.ANY_PACKAGES, is_private=is_private, python=python)
         if not wanted.mode:
-            return original(self, roots, check_supported_wheels)
+            limits = [one for one in roots if one.constraint]
+            plain = Fitting(replace(wanted, preferences=()), lambda name: _releases(name, candidates(name), limits))
+            return _with_known_limits(plain, lambda: original(self, roots, check_supported_wheels))
         finder.find_all_candidates = lambda name: _among(candidates(name), set(fitting.releases(name_of(name))))
         _amend_dependencies(fitting)
         for _ in range(TURNS_MAX):
@@ -119,7 +122,22 @@ def _with_listed_hashes(find: Callable[[str], list[Any]], pins: Mapping[str, Has
     return [one for one in candidates if not listed or one.link in listed or one.link not in links]
 
 
-def _amend_dependencies(fitting: Fitting) -> None:
+def _with_known_limits(fitting: Fitting, resolve: Callable[[], Any]) -> Any:
+    """For a list in which nothing may move. If the limits do not resolve, it gets none."""
+    provider = _pip("resolution.resolvelib.provider").PipProvider
+    original, added = provider.get_dependencies, _amend_dependencies(fitting)
+    try:
+        return resolve()
+    except _pip("exceptions").InstallationError:
+        if not added:
+            raise
+    provider.get_dependencies = original
+    return resolve()
+
+
+def _amend_dependencies(fitting: Fitting) -> set[str]:
+    """Returns a set that collects the requirements which it adds."""
+    added: set[str] = set()
     provider = _pip("resolution.resolvelib.provider").PipProvider
     original, wrap = provider.get_dependencies, _pip("resolution.resolvelib.requirements").SpecifierRequirement
 
@@ -130,9 +148,11 @@ def _amend_dependencies(fitting: Fitting) -> None:
         if version and "[" not in candidate.name:
             own = [one for one in own if not _name(one) or fitting.follows(_name(candidate), version, _name(one))]
         more = fitting.undeclared_by(_name(candidate), version, list(map(_name, own))) if version else []
+        added.update(more)
         return [*(wrap(_requirement(line)) for line in more), *own]
 
     provider.get_dependencies = get_dependencies
+    return added
 
 
 def _releases(name: str, candidates: Iterable[Any], fixed: Sequence[Any]) -> dict[Version, bool]:

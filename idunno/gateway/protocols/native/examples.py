@@ -1,13 +1,18 @@
 # Example requests for a model, made from its signature.
 #
-# Rule 1: a value that the model is known to accept beats a synthetic one. Synthetic numbers are 1,
-#         which is also a valid count, index and mask, and has a logarithm.
+# Rule 1: every caller sees them, so no value comes from a row. An owner's example gives only types.
+# Rule 2: a category that the model knows beats a synthetic one. Synthetic numbers are 1, which is
+#         also a valid count, index and mask, and has a logarithm.
 from __future__ import annotations
 
 import base64
+import csv
 import io
 import math
+import re
 import wave
+from collections.abc import Mapping
+from contextlib import suppress
 from datetime import datetime
 from typing import Any, Final
 
@@ -48,23 +53,23 @@ OPENAI: Final[dict[str, dict[str, Any]]] = {
     openai.COMPLETIONS: {"prompt": "Once upon a time", "max_tokens": TOKENS},
 }
 """The body for each endpoint that takes JSON, without the model's name."""
+_NAME: Final = re.compile(r"[^\W\d][\w ()%/.-]{0,63}")
 _CELLS: Final[dict[str, Any]] = {TEXT: SENTENCE, "bool": True, BYTES: "SGVsbG8="}
 _PARAMETERS: Final[dict[str, Any]] = {"bool": True, "int": 1, "float": 1, "number": 1, "dict": {}}
 
 
 def body(signature: Signature, input_type: str = "") -> Any:
-    """A JSON value; or a CSV, as a string; or None if a row is too large. `input_type`: what an
-    application restricts its requests to."""
-    if signature.example:
-        try:
-            found = msgspec.json.decode(signature.example)
-        except msgspec.DecodeError, RecursionError:
-            return signature.example
-        return found if isinstance(found, list | dict) else [found]
+    """A JSON value; None if a row is too large. `input_type`: what an application restricts its
+    requests to."""
+    if signature.kind == "mlflow" or signature.mlflow_version:  # its samples may be a logged row
+        signature = msgspec.structs.replace(signature, samples={})
+    first = signature.inputs[0]
+    is_open = (first.loose or first.type == JSON) and not (signature.schema or first.columns or first.meaning == IMAGE)
+    if is_open and first.type != BYTES and (rows := _like_example(signature)):
+        return rows
     shapes = [_shape(spec) for spec in signature.inputs if not _is_image(signature, spec)]
     if sum(math.prod(max(1, length) for length in shape) for shape in shapes) > VALUES_MAX:  # empty lists count too
         return None
-    first = signature.inputs[0]
     if input_type in ("integers", "floats", "doubles") and (first.columns or first.meaning == "values"):
         return [[1] * (len(first.columns) or LENGTH)]
     return [_row(signature)]
@@ -73,7 +78,7 @@ def body(signature: Signature, input_type: str = "") -> Any:
 def is_guessed(signature: Signature) -> bool:
     """Whether the signature says too little about the input for a synthetic one to be right."""
     first = signature.inputs[0]
-    if signature.example or signature.samples or signature.endpoints or _is_image(signature, first):
+    if signature.samples or signature.endpoints or _is_image(signature, first):
         return False
     return first.loose or first.type in (JSON, BYTES) or signature.batching.is_untried
 
@@ -85,6 +90,38 @@ def parameter(declared: Parameter) -> Any:
     kind, _, item = declared.type.removesuffix("]").partition("[")
     value = [_PARAMETERS.get(item, "a")] if kind == "list" else _PARAMETERS.get(kind, "a, b")
     return msgspec.json.encode(value).decode() if isinstance(value, list | dict) else value
+
+
+def _like_example(signature: Signature) -> Any:
+    """Synthetic rows of the example's form; None if that is not known."""
+    try:
+        found = _synthetic(msgspec.json.decode(signature.example), signature.samples)
+    except RecursionError:
+        return None
+    except msgspec.DecodeError:
+        return _like_csv(signature)
+    return found if isinstance(found, list | dict) else [found]
+
+
+def _like_csv(signature: Signature) -> list[Any] | None:
+    with suppress(csv.Error, ValueError):  # it is not a header and a row
+        separator = max(",;\t|", key=signature.example.partition("\n")[0].count)
+        names, cells = csv.reader(io.StringIO(signature.example), delimiter=separator)
+        if len(names) > 1 and all(map(_NAME.fullmatch, names)):
+            values = (1 if re.fullmatch(r"-?[\d.]+", cell) else cell for cell in cells)
+            return [_synthetic(dict(zip(names, values, strict=True)), signature.samples)]
+    return None
+
+
+def _synthetic(value: Any, samples: Mapping[str, Any]) -> Any:
+    """A value of the same type. A key that is no name, such as an address, is data too."""
+    if isinstance(value, dict):
+        return {key: samples.get(key, _synthetic(one, {})) for key, one in value.items() if _NAME.fullmatch(key)}
+    if isinstance(value, list):
+        return [_synthetic(one, samples) for one in value]
+    if isinstance(value, str):
+        return "2025-01-31" if re.match(r"\d{4}-\d\d-\d\d", value) else SENTENCE
+    return None if value is None else type(value)(1)
 
 
 def _row(signature: Signature) -> Any:

@@ -202,7 +202,7 @@ INFERRED: Final[dict[str, Any]] = _object(
 )
 PARAMETER_TYPES: Final = {"bool": "boolean", "int": "integer", "float": "number", "number": "number"}
 """Lists and objects are JSON in a string."""
-GUESSED: Final = "The example is synthetic, and the model may refuse it. `example` in its model.toml sets a real one."
+GUESSED: Final = "The example is synthetic, and the model may refuse it."
 TOO_LARGE: Final = "A row is too large for an example. Select multipart/form-data, and upload a .npy or JSON file."
 _names: Final = re.compile(r"{(\w+)}").findall
 
@@ -357,7 +357,7 @@ def _prediction(name: str, served: Served) -> dict[str, Any]:
         if example is None:
             notes.append(TOO_LARGE)
         else:
-            kind = "text/csv" if isinstance(example, str) else "application/json"
+            kind = "application/json"
             content = {kind: {}} | content | {kind: content[kind] | {"example": example}}  # the first is preselected
         if signature.inputs[0].meaning not in (IMAGE, "file"):
             del content["image/*"]

@@ -70,8 +70,11 @@ AGE, CITY = TensorSpec("age", "float64", (None,), 0), TensorSpec("city", "text",
         ((TensorSpec("x", "float32", (None, 2), 0, columns=("a", "b")),), {}, [{"a": 1, "b": 1}]),
         ((DEFAULT_INPUTS["frame"],), {"schema": (Column("day", "datetime", "%d.%m.%Y"),)}, [{"day": "31.01.2025"}]),
         ((DEFAULT_INPUTS["texts"],), {}, ["Hello, world."]),
-        ((DEFAULT_INPUTS["values"],), {"example": "a,b\n1,2\n"}, "a,b\n1,2\n"),
-        ((DEFAULT_INPUTS["values"],), {"example": '[{"a": 2}]'}, [{"a": 2}]),
+        ((DEFAULT_INPUTS["values"],), {"example": "a,b\nada@x.org,2\n"}, [{"a": "Hello, world.", "b": 1}]),
+        ((DEFAULT_INPUTS["values"],), {"example": "ada@x.org,7\nbea@x.org,2\n"}, ["Hello, world."]),
+        ((DEFAULT_INPUTS["values"],), {"example": '[{"a": {"b": [2.5], "ada@x.org": 3}}]'}, [{"a": {"b": [1.0]}}]),
+        ((AGE, CITY), {"example": '[{"age": 36, "city": "Ulm", "mail": "a"}]'}, [{"age": 1, "city": "Hello, world."}]),
+        ((AGE, CITY), {"samples": {"age": 36}, "mlflow_version": "3"}, [{"age": 1, "city": "Hello, world."}]),
         ((TensorSpec("x", "float32", (None, 1000, 1000), 0),), {}, None),
         ((TensorSpec("x", "float32", (None, 20_000, 0), 0),), {}, None),
     ],
@@ -103,7 +106,7 @@ def test_a_sample_is_a_short_value_that_is_not_missing():
     ],
     ids=range(7),
 )
-def test_of_a_models_own_example_only_the_first_row_is_shown(tmp_path, name, content, start):
+def test_of_a_models_own_example_only_the_first_row_is_stored(tmp_path, name, content, start):
     (tmp_path / name).write_bytes(content)
     assert _start_of(tmp_path / name) == start
 
