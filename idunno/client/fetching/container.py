@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.sockets.link_local import NO_LOOK_UPS
 from idunno.base.tasks import in_thread
 from idunno.client.connection.base import Deadline
 from idunno.client.containers.engine import PODMAN, Engine, temporary_tag
@@ -82,6 +83,7 @@ class LocalContainer:
             "PORT": str(port_variable(container) if is_named else bound_port()),  # it may share this machine's ports
             "PYTHONUNBUFFERED": "1",
             "STREAMLIT_SERVER_SCRIPT_HEALTH_CHECK_ENABLED": "true",
+            **NO_LOOK_UPS,
             **without_address_look_up(assignments(self._image.config.env or [])),
         }
         if self._settings.certificates:

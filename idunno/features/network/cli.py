@@ -32,7 +32,7 @@ def ls() -> None:
 def grant(user: str, ports: list[int]) -> None:
     """Let USER deploy models that connect to these TCP ports. For admins.
 
-    Hosts are not limited: such a model reaches every host that its node does, and the node itself.
+    Such a model reaches its node and every host that the node does, except link-local ones.
     """
     _show(work(lambda cluster: cluster.grant_network(user, ports)))
 

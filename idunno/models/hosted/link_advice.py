@@ -39,6 +39,8 @@ class Advice(NamedTuple):
 
 
 ANY_PORT: Final = Advice("deploy it with `--network` and the port that it needs")
+METADATA: Final = "a connection to a link-local or metadata address"
+OWN_KEYS: Final = Advice("no option opens those; if the code needs a cloud's keys, give them with `--secret`")
 ONLINE: Final = Advice(downloads.ONLINE, ports=(443,), online=True)
 
 
@@ -57,6 +59,7 @@ class Caller(NamedTuple):
     keyless_ports: Sequence[int] = (USUAL_PORT,)  # its node refuses these in `--network`
     secrets: Sequence[str] = ()
     likely_target: str = ""  # of its calls to localhost
+    served_at: Sequence[str] = ()  # the host names of a web app's addresses
 
     def setting(self, host: str, port: int) -> str:
         """The command that links this address. A host that may be from a secret is not shown."""

@@ -42,4 +42,4 @@ def remedy(*, has_relay: bool, is_app: bool) -> str:
         return "deploy it without ports, or see `idunno docs network`"
     if is_app:
         return "deploy it with `--container`, which gets its ports on any kernel"
-    return "use a node with the sandbox on Linux 6.7 or later, or serve it as a web app with `--container`"
+    return "use a node that can limit ports (`idunno docs network`), or serve it as a web app with `--container`"

@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from idunno.base.sockets.link_local import is_closed
 from idunno.models.hosted.link_advice import is_service_name
 from idunno.models.kinds.code_paths import UNKNOWN
 from idunno.models.kinds.syntax_trees import nodes_of, walk
@@ -89,7 +90,8 @@ def _services(code: Code, packages: str = "") -> Iterator[Service]:
         address = call.argument(0, "url") if call in requests else call.argument(None, "base_url")
         urls = list(filter(None, map(_URL.match, code.patterns(address))))
         for url in urls:
-            yield Service(url[2], int(url[3] or (HTTPS if url[1] else 80)), call.file)
+            if not is_closed(url[2]):  # no port would open it
+                yield Service(url[2], int(url[3] or (HTTPS if url[1] else 80)), call.file)
         if re.fullmatch(_OLLAMA, call.name):
             yield Service("Ollama", int(urls[0][3] or HTTPS) if urls else OLLAMA_PORT, call.file)
         elif address is None:

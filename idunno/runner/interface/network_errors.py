@@ -10,10 +10,11 @@ import traceback
 from collections.abc import Iterator
 from typing import Final
 
+from idunno.base.sockets.link_local import is_closed
 from idunno.models.hosted import link_advice
 from idunno.models.hosted.access import PORTS_VARIABLE
 from idunno.models.hosted.downloads import FETCHED_VARIABLE
-from idunno.models.hosted.link_advice import ONLINE, Advice, for_download
+from idunno.models.hosted.link_advice import METADATA, ONLINE, OWN_KEYS, Advice, for_download
 from idunno.runner.interface.download_calls import is_download
 from idunno.sandbox.child import restrictions
 
@@ -43,6 +44,10 @@ def network_advice(errors: list[BaseException]) -> Advice:
         return advice
     if not any(_is_denied(one) or (not granted and _is_unreachable(one)) for one in errors):
         return Advice()
+    hosts = [frame.f_locals.get("host") for one in errors for frame, _ in traceback.walk_tb(one.__traceback__)]
+    host = next((one for one in reversed(hosts) if isinstance(one, str)), "")
+    if is_closed(host) or is_closed(restrictions.last_host):
+        return OWN_KEYS.after(f"the sandbox refused {METADATA}")
     port = next((int(port) for one in reversed(errors) for port in _ports(one)), 0)
     if port in granted:
         return Advice()
@@ -50,8 +55,6 @@ def network_advice(errors: list[BaseException]) -> Advice:
         return for_download(has_fetched=has_fetched)
     ports = ",".join(map(str, [*granted, port or "PORT"]))
     grant = Advice(f"to let it connect over TCP, deploy it with `--network {ports}`", (*granted, port) if port else ())
-    hosts = [frame.f_locals.get("host") for one in errors for frame, _ in traceback.walk_tb(one.__traceback__)]
-    host = next((one for one in reversed(hosts) if isinstance(one, str)), "")
     if link_advice.is_service_name(host) or port in link_advice.current.keyless_ports:
         return link_advice.current.advice(host, port, grant)
     return grant

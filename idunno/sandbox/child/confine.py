@@ -1,6 +1,7 @@
 # A process sandboxes itself, on Linux, without any privilege.
 #
-# Rule 1: Landlock restricts files and TCP ports, and seccomp the rest (system_calls.py).
+# Rule 1: Landlock restricts files, and seccomp the rest (system_calls.py). A process with ports
+#         cannot connect: its node does that for it (host/connect_calls.py).
 # Rule 2: all restrictions apply, or `confine` raises. None is silently omitted.
 # Rule 3: root keeps its user id, because its Python is often unreadable for other users. It loses
 #         all capabilities except reading, which Landlock limits.
@@ -51,7 +52,22 @@ def why_not() -> str:
 
 def why_any_port() -> str:
     """Why this system cannot hold a process to some TCP ports; "" if it can."""
-    return why_not() or ("its kernel is older than Linux 6.7" if landlock_version() < 4 else "")
+    return why_not() or ("its kernel is older than Linux 6.7" if landlock_version() < 4 else why_unsupervised())
+
+
+def why_unsupervised() -> str:
+    """Why this process, which can sandbox its children, cannot connect for them; "" if it can."""
+    from concurrent.futures import ThreadPoolExecutor
+
+    with suppress(FileNotFoundError), open("/proc/sys/kernel/yama/ptrace_scope", encoding="ascii") as file:
+        if (scope := int(file.read())) > (1 if os.geteuid() else 2):
+            return f"its kernel.yama.ptrace_scope is {scope}"
+    try:
+        with ThreadPoolExecutor(1) as thread:  # the filter ends with it
+            os.close(thread.submit(_listen_to_connects).result())
+    except OSError as error:  # a process can have only one, and some container managers take it
+        return f"it gets no seccomp listener ({os.strerror(error.errno or 0)})"
+    return ""
 
 
 def forbids_moves() -> bool:
@@ -83,8 +99,8 @@ def confine(
     """Restrict this process to reading below `read`, listing names below `listed`, and writing
     below `write` and `volume`.
     `listens`: it may listen on a Unix socket there. `devices`: the files of its GPU,
-    which `is_nvidia` if it has NVIDIA's own driver. `ports`: it may connect over TCP, only to
-    these. Raises OSError; the process must then end."""
+    which `is_nvidia` if it has NVIDIA's own driver. `ports`: it has only TCP, and only through
+    `hand_over_connects`. Raises OSError; the process must then end."""
     if len(os.listdir("/proc/self/task")) != 1:
         raise OSError("a process with a second thread cannot be sandboxed")
     _call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
@@ -94,7 +110,7 @@ def confine(
         [write, volume] if volume else [write],
         _DENIED_RIGHTS & ~_MAKE_SOCKET if listens else _DENIED_RIGHTS,
         _gpu_rules(devices, is_nvidia=is_nvidia),
-        ports,
+        may_connect=not ports,
     )
     _drop_capabilities()
     machine, truncate = os.uname().machine, landlock_version() >= 3
@@ -118,21 +134,23 @@ def install_filter(program: bytes) -> None:
 
 
 def hand_over_connects(descriptor: int) -> None:
-    """Send the node a listener for this process's `connect` calls (host/connect_calls.py), or why
-    there is none. Call it after `confine`, and before any user code."""
+    """Send the node a listener for this process's `connect` calls (host/connect_calls.py). Call it
+    after `confine`, and before any user code. Raises OSError; the process must then end."""
     import socket
 
+    listener = _listen_to_connects()
+    with socket.socket(fileno=descriptor) as node:
+        socket.send_fds(node, [b"%d" % os.getpid()], [listener])
+    os.close(listener)
+
+
+def _listen_to_connects() -> int:
+    """Hold the `connect` calls of this thread, and of all that it starts. Returns the listener."""
     machine = os.uname().machine
     code = ctypes.create_string_buffer(system_calls.connect_program(machine))
     program = struct.pack("HP", len(code) // 8, ctypes.addressof(code))
-    with socket.socket(fileno=descriptor) as node:
-        try:
-            listener = _call("syscall", _SECCOMP[machine], _SET_MODE_FILTER, _NEW_LISTENER | _WAIT_KILLABLE, program)
-        except OSError as error:  # a process can have only one, and some container managers take it
-            node.sendall(f"no seccomp listener: {os.strerror(error.errno or 0)}".encode())
-            return
-        socket.send_fds(node, [b"listener"], [listener])
-        os.close(listener)
+    _call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
+    return _call("syscall", _SECCOMP[machine], _SET_MODE_FILTER, _NEW_LISTENER | _WAIT_KILLABLE, program)
 
 
 def landlock_version() -> int:
@@ -155,14 +173,13 @@ def _restrict(
     write: Iterable[str],
     denied: int,
     more: Iterable[tuple[str, int]],
-    ports: Sequence[int],
+    *,
+    may_connect: bool,
 ) -> None:
     version = landlock_version()
     all_rights = (1 << (13 if version < 2 else 14 if version < 3 else 15 if version < 5 else 16)) - 1
-    handled = struct.pack("QQ", all_rights, _CONNECT_TCP) if ports else struct.pack("Q", all_rights)
+    handled = struct.pack("Q", all_rights) if may_connect else struct.pack("QQ", all_rights, _CONNECT_TCP)
     ruleset = _call("syscall", _CREATE_RULESET, handled, len(handled), 0)
-    for port in ports:
-        _call("syscall", _ADD_RULE, ruleset, 2, struct.pack("QQ", _CONNECT_TCP, port), 0)
     rules = [
         *((path, _READ_FILE | _READ_DIR) for path in (*read, "/proc/self")),
         *((path, _READ_DIR) for path in listed),

@@ -10,6 +10,8 @@ from typing import Final
 # The numbers of these system calls are the same on x86_64 and aarch64.
 _SEND_SIGNAL: Final = 424
 _OPEN: Final = 434
+_GET_DESCRIPTOR: Final = 438
+_LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
 
 def pidfd_open(pid: int) -> int:
@@ -22,8 +24,17 @@ def pidfd_send_signal(descriptor: int, number: int) -> None:
     _system_call(_SEND_SIGNAL, descriptor, number, 0, 0)
 
 
+def copy_descriptor(pid: int, descriptor: int) -> int:
+    """A descriptor of this process for the same open file as one of another. Raises OSError."""
+    process = pidfd_open(pid)
+    try:
+        return _system_call(_GET_DESCRIPTOR, process, descriptor, 0)
+    finally:
+        os.close(process)
+
+
 def _system_call(*arguments: int) -> int:
-    result: int = ctypes.CDLL(None, use_errno=True).syscall(*map(ctypes.c_long, arguments))
+    result: int = _LIBC.syscall(*map(ctypes.c_long, arguments))
     if result < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
     return result

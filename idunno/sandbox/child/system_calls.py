@@ -73,7 +73,7 @@ def program(
     """The filter for the process `pid`. With `network` it may open TCP and UDP connections, or
     `only_tcp`. Else, with `listens`, it may listen on Unix sockets. `truncate`: Landlock restricts
     that call, so the filter need not refuse it. `drm`, `nvidia`: it may call these GPU drivers."""
-    sockets = _tcp_rules() if only_tcp else _socket_rules(network=network, listens=listens, nvidia=nvidia)
+    sockets = _network_rules(only_tcp=only_tcp) if network else _socket_rules(listens=listens, nvidia=nvidia)
     return _assembled(machine, sockets + _rules(pid, _DRM_IOCTLS * drm + _NVIDIA_IOCTLS * nvidia, truncate=truncate))
 
 
@@ -118,13 +118,14 @@ def connect_program(machine: str) -> bytes:
     return b"".join(struct.pack("HBBI", *line) for line in code)
 
 
-def _tcp_rules() -> list[tuple[str, Code]]:
-    """Landlock checks the port only in `connect`, and only of plain TCP: not of MPTCP or SCTP."""
+def _network_rules(*, only_tcp: bool) -> list[tuple[str, Code]]:
+    """The address is checked in `connect`. Fast Open, MPTCP and SCTP can connect without that."""
     allow, deny = _return(_ALLOW), _return(_DENY)
+    kinds = (1,) if only_tcp else (1, 2)  # SOCK_STREAM, SOCK_DGRAM
     return [
-        # AF_INET or AF_INET6, SOCK_STREAM, and the default protocol or IPPROTO_TCP
-        (_SOCKET, _only(0, (2, 10)) + _only(1, (1,), mask=0xF) + _only(2, (0, 6)) + allow),
-        (f"{_BIND}, {_LISTEN}", deny),
+        # AF_INET or AF_INET6, and the default protocol, IPPROTO_TCP or IPPROTO_UDP
+        (_SOCKET, _only(0, (2, 10)) + _only(1, kinds, mask=0xF) + _only(2, (0, 6, 17)) + allow),
+        (f"{_BIND}, {_LISTEN}" if only_tcp else _LISTEN, deny),
         # Such a pair of Unix sockets can never connect again.
         ("socketpair 53 199", _only(0, (1,)) + _only(1, (1,), mask=0xF) + allow),
         ("sendto 44 206, sendmmsg 307 269", _never(3, (_MSG_FASTOPEN,), mask=_MSG_FASTOPEN)),
@@ -133,10 +134,8 @@ def _tcp_rules() -> list[tuple[str, Code]]:
     ]
 
 
-def _socket_rules(*, network: bool, listens: bool, nvidia: bool) -> list[tuple[str, Code]]:
+def _socket_rules(*, listens: bool, nvidia: bool) -> list[tuple[str, Code]]:
     allow, deny = _return(_ALLOW), _return(_DENY)
-    if network:
-        return [(_SOCKET, _only(0, (2, 10)) + allow), (_LISTEN, deny)]  # AF_INET, AF_INET6
     if nvidia:  # CUDA listens on a SOCK_SEQPACKET, and fails unless the socket of MPS seems absent
         return [
             (_SOCKET, _only(0, (1,)) + _only(1, (1, 5), mask=0xF) + allow),

@@ -10,11 +10,22 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from idunno.base.sockets.link_local import is_closed
 from idunno.ipc import refusals
 from idunno.models.hosted import downloads
-from idunno.models.hosted.link_advice import ANY_PORT, ONLINE, Advice, Caller, for_download, for_ports, is_service_name
+from idunno.models.hosted.link_advice import (
+    ANY_PORT,
+    METADATA,
+    ONLINE,
+    OWN_KEYS,
+    Advice,
+    Caller,
+    for_download,
+    for_ports,
+    is_service_name,
+)
 from idunno.sandbox.child.name_relay import name_in
-from idunno.sandbox.containers.network import DNS_PORT, filter_packets
+from idunno.sandbox.containers.network import DNS_PORT, GATEWAY, filter_packets
 
 _ONLY_SYN: Final = (
     (0xB1, 0, 0, 0),  # take the length of the IP header
@@ -85,11 +96,13 @@ class Refusals:
         while True:
             packet = packets.recv(64)
             segment = packet[(packet[0] & 0xF) * 4 :]
-            port = int.from_bytes(segment[2:4])
-            if linked := dict(links).get(socket.inet_ntoa(packet[16:20])):
+            address, port = socket.inet_ntoa(packet[16:20]), int.from_bytes(segment[2:4])
+            if linked := dict(links).get(address):
                 if port != linked:
                     what = f"a connection to port {port} of a link with port {linked}"
                     self._report("", what, Advice("change `--link`"))
+            elif address != GATEWAY and is_closed(address):
+                self._report("", METADATA, OWN_KEYS)
             elif port not in self._ports:
                 host = self._host if port in _WEB_PORTS and time.monotonic() < self._host_s + LOOK_UP_S else ""
                 advice = self._caller.advice("", port, for_ports(*granted, port), in_container=True)
@@ -139,7 +152,9 @@ class Refusals:
             return
         if self._fetched and (host in self._fetched.split(",") or downloads.is_telemetry_host(host)):
             return
-        if downloads.is_download_host(host) or host in self._hub:
+        if is_closed(host):
+            what, advice = METADATA, OWN_KEYS
+        elif downloads.is_download_host(host) or host in self._hub:
             what, advice = "a download", for_download(has_fetched=bool(self._fetched))
         self._warn(advice.after(f"the container was refused {what}"))
 

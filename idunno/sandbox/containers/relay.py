@@ -1,6 +1,7 @@
 """The process that carries a container's connections to its granted ports, and its look-ups.
 
-It connects only to the port at which a connection has arrived, and is sandboxed itself.
+It connects only to the port at which a connection has arrived, and never to a link-local address.
+It is sandboxed itself.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from collections.abc import Coroutine
 from contextlib import ExitStack, suppress
 from typing import Any, Final
 
+from idunno.base.sockets.link_local import is_closed
 from idunno.ipc.parent import die_with
 from idunno.sandbox.child import name_relay
 from idunno.sandbox.child.confine import confine, why_not
@@ -65,6 +67,9 @@ class Relay:
     async def _connect(self, near: socket.socket) -> None:
         host, port = near.getsockname()
         address = ("127.0.0.1" if host == GATEWAY else host, port)
+        if is_closed(address[0]):
+            self._refuse(near, "its address is link-local, or that of a cloud's metadata")
+            return
         with near, ExitStack() as opened:
             try:
                 far = opened.enter_context(socket.socket())

@@ -19,6 +19,7 @@ from contextlib import AsyncExitStack, suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
+from idunno.base.sockets.link_local import NO_LOOK_UPS
 from idunno.base.tasks import in_thread
 from idunno.ipc.control import MODEL_NICE
 from idunno.ipc.spawn import HASH_SEED, INHERITED, VARIABLES
@@ -30,7 +31,6 @@ from idunno.sandbox.cards.plan import CardPlan
 from idunno.sandbox.child import java, launcher
 from idunno.sandbox.child.container_usage import Usage, UsageFile
 from idunno.sandbox.child.readable import holder_of, node_python, of_interpreter
-from idunno.sandbox.host.connect_calls import supervise_connects
 from idunno.sandbox.host.environment import NODES_OWN, OWN_INTERPRETER, Environment, Interpreter
 from idunno.sandbox.host.limits import CACHE_MARGIN, Limits, PrintMeter, above_own_limit, exceeded_limit, memory_of
 from idunno.sandbox.host.memory_guard import MemoryGuard
@@ -313,6 +313,13 @@ class Sandboxes:
 
         return Podman(self.directory)
 
+    @cached_property
+    def _supervises(self) -> bool:
+        """Whether this node connects for its processes. Otherwise one with ports cannot connect."""
+        from idunno.sandbox.child.confine import why_unsupervised
+
+        return self._is_confined and not why_unsupervised()
+
     async def remove_leftovers(self) -> None:
         """Remove the folders that a killed run of the node has left. They hold users' data."""
         await self._folders.remove_leftovers()
@@ -381,7 +388,7 @@ class Sandboxes:
         )
         given = {name: value for name, value in (variables or {}).items() if not name.startswith("PYTHON")}
         # Without the last, joblib warns at each start that it cannot have more processes.
-        overrides = {"HOME": own, "TMPDIR": own, "USER": "idunno", "JOBLIB_MULTIPROCESSING": "0"}
+        overrides = {"HOME": own, "TMPDIR": own, "USER": "idunno", "JOBLIB_MULTIPROCESSING": "0", **NO_LOOK_UPS}
         if gpu is not None:
             packages = [gpu.packages] if gpu.packages else []
             plan = plan._replace(
@@ -406,8 +413,10 @@ class Sandboxes:
                     plan, image, volume, min(memory_limit or limits.memory_bytes, limits.memory_bytes), links
                 )
                 inherited = (*inherited, *container.descriptors, *(channel for _, _, channel in links))
-            supervisor = supervise_connects() if plan.ports and self._is_confined else None
-            if supervisor is not None:
+            elif network and self._supervises:
+                from idunno.sandbox.host.connect_calls import supervise_connects  # it needs ctypes
+
+                supervisor = supervise_connects(ports)
                 plan, inherited = plan._replace(supervisor=supervisor.fileno()), (*inherited, supervisor.fileno())
             if libraries := await in_thread(folder.make, environment.folder):
                 inherited_path = self._variables.get("LD_LIBRARY_PATH")

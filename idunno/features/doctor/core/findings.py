@@ -167,7 +167,7 @@ def _sandbox(one: Facts) -> Iterator[Finding]:
         text = "its directory is mounted noexec, so models cannot load compiled packages of their own"
         yield Finding("sandbox", "warning", text, "move the directory, or mount it with `exec`", one.node)
     if one.sandbox_lacks_ports:
-        text = "it works, but before Linux 6.7 it cannot give a model the ports of `--network`"
+        text = "it works, but this system cannot give a model the ports of `--network`: see `idunno docs network`"
         yield Finding("sandbox", "warning", text, "deploy apps that need a network with `--container`", one.node)
     if one.sandbox_forbids_moves:
         text = "on its kernel, models and trainings cannot move files between folders, as saving a SavedModel does"

@@ -14,6 +14,7 @@ from contextlib import suppress
 from typing import Any, Final
 from urllib.parse import unquote
 
+from idunno.base.sockets.link_local import is_closed
 from idunno.base.text import one_line
 from idunno.features.refusals.runner import callers, probes
 from idunno.features.refusals.runner.hub_misses import is_real_miss
@@ -21,13 +22,15 @@ from idunno.ipc import refusals
 from idunno.ipc.masking import CHARACTERS_MIN, MASK
 from idunno.models.findings import Gain
 from idunno.models.hosted import downloads, link_advice
-from idunno.models.hosted.link_advice import ANY_PORT, ONLINE, Advice, for_download, for_ports
+from idunno.models.hosted.link_advice import ANY_PORT, METADATA, ONLINE, OWN_KEYS, Advice, for_download, for_ports
 from idunno.runner.interface.download_calls import is_download, is_probe
 from idunno.runner.interface.network_errors import granted_ports
+from idunno.sandbox.child import restrictions as of_process
 from idunno.sandbox.child.restrictions import Restrictions
 
 NAME_CHARACTERS_MAX: Final = 100
 SHELLS: Final = ("sh", "bash")
+DNS_PORT: Final = 53
 SERVICES: Final = {"http": 80, "https": 443}
 """A process without a network cannot read /etc/services."""
 NO_PROCESSES: Final = Advice(
@@ -48,20 +51,25 @@ class Reporter:
         self._lock = threading.RLock()  # a signal handler may make an attempt, too
 
     def on_look_up(self, host: object, port: object = None) -> None:
-        name = _text(host)
+        name = of_process.last_host = _text(host)
         if link_advice.is_service_name(name) and _number(port) and probes.needs_name_server(name):
             self.on_connection(host, port)  # even with a network, the look-up may fail before that
         if self.restrictions.network or name in ("", "0.0.0.0", "::"):  # those are for listening
             return
-        if _number(port):
+        if _number(port) or is_closed(name):
             self.on_connection(host, port)
         elif probes.needs_name_server(name) and not self._is_harmless(name):
             advice = link_advice.current.advice(name, 0, ANY_PORT)
             self._report("the look-up of a host name", advice, name)
 
     def on_connection(self, host: object, port: object) -> None:
-        number = _number(port)
-        if self.restrictions.has_whole_network or number in self.restrictions.ports or self._is_harmless(_text(host)):
+        number, of_process.last_host = _number(port), _text(host)
+        if self.restrictions.has_whole_network:
+            return
+        if is_closed(_text(host)) and number != DNS_PORT:  # the machine's name server may be link-local
+            self._report(METADATA, OWN_KEYS, _text(host))
+            return
+        if number in self.restrictions.ports or self._is_harmless(_text(host)):
             return
         if downloads.is_download_host(_text(host)) or is_download(callers.frames()):
             self._report("a download", for_download(has_fetched=self.has_fetched), _text(host))

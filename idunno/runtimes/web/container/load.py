@@ -14,6 +14,7 @@ import msgspec
 import uvloop
 
 from idunno.base.open_files import raise_limit
+from idunno.base.sockets.link_local import NO_LOOK_UPS
 from idunno.models.hosted.access import PORTS_VARIABLE
 from idunno.models.hosted.containers import Container
 from idunno.models.hosted.devices import UNOPENED
@@ -74,7 +75,7 @@ def load_container(setup: Setup, settings: Container, container: AppContainer) -
 def _start(setup: Setup, settings: Container, container: AppContainer) -> Startup:
     if (port := port_variable(settings, container.linked_ports)) != port_variable(settings):
         settings = msgspec.structs.replace(settings, port_variable=port)  # so that it is expected there
-    defaults = {"PORT": str(port), "PYTHONUNBUFFERED": "1"}
+    defaults = {"PORT": str(port), "PYTHONUNBUFFERED": "1", **NO_LOOK_UPS}
     if settings.has_hub_cache and PORTS_VARIABLE not in os.environ:  # or each load waits for the hub's retries
         defaults[OFFLINE_VARIABLE] = "1"
     if settings.framework == "Gradio" and PORTS_VARIABLE not in os.environ:  # its telemetry looks like a download

@@ -6,6 +6,7 @@ import socket
 import pytest
 
 from idunno.base.errors import ModelFailed
+from idunno.base.sockets.link_local import NO_LOOK_UPS
 from idunno.runtimes.web.common.route import fetch
 
 FLASK = """
@@ -25,7 +26,7 @@ while True: server.accept()[0].send(b"SSH-2.0")
 @pytest.mark.slow
 def test_it_gets_only_its_variables_and_a_stop_signal(load, container):
     predictor = load(PYTHONUNBUFFERED="", A="b")
-    assert container.variables == {"PORT": str(container.port), "PYTHONUNBUFFERED": "", "A": "b"}
+    assert container.variables == {"PORT": str(container.port), "PYTHONUNBUFFERED": "", "A": "b", **NO_LOOK_UPS}
     assert predictor.port == container.port
     predictor.web.close()
     assert container.wait(30) == 42
