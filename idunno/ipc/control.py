@@ -65,9 +65,10 @@ class Load(msgspec.Struct, frozen=True, tag="load"):
     prove: bool = True  # check batch invariance of a new signature on synthetic rows
     gpu: Gpu | None = None  # the one for which the process was sandboxed
     has_effects: bool = False  # as in Setup
-    secrets: dict[str, str] = {}  # environment variables; these three are as in ProcessSettings
+    secrets: dict[str, str] = {}  # environment variables; these four are as in ProcessSettings
     name_secrets: dict[str, str] = {}
     variables: dict[str, str] = {}
+    ceded: tuple[str, ...] = ()
     health: str = ""  # the path that a web app must pass, now and periodically
     hosts: tuple[str, ...] = ()  # for idunno's own requests to a web app that rejects localhost
     volume: str = ""  # the folder to which the process links `volume_paths`

@@ -346,7 +346,9 @@ def _container_variables(request: Load) -> dict[str, str] | None:
     folder = Path(request.folder)
     if request.runtime != WEB or RunFiles.in_folder(folder).launch.container is None:
         return None
-    return request.offline | take_variables(folder, request.secrets, request.variables, request.name_secrets)
+    return request.offline | take_variables(
+        folder, request.secrets, request.variables, request.name_secrets, request.ceded
+    )
 
 
 def _prepare(request: Prepare | Load) -> str:
@@ -357,7 +359,7 @@ def _prepare(request: Prepare | Load) -> str:
         if isinstance(request, Load):
             os.environ.update(request.offline)
             threads_variable = set_variables(
-                Path(request.folder), request.secrets, request.variables, request.name_secrets
+                Path(request.folder), request.secrets, request.variables, request.name_secrets, request.ceded
             )
             if request.offline:
                 _go_offline(Path(request.folder))

@@ -36,7 +36,7 @@ from idunno.cli.common.project_options import (
     project_options,
     repeat_in_suggestions,
 )
-from idunno.cli.common.running import LossPrompt, agree, connect, note, result, usage, work
+from idunno.cli.common.running import LossPrompt, connect, note, result, usage, work
 from idunno.cli.common.wait_reason import WaitReason
 from idunno.cli.common.web_urls import WebUrls, web_urls
 from idunno.features.canary.cli import NO_RULE, check_rule
@@ -44,11 +44,11 @@ from idunno.features.canary.cli import NO_RULE, check_rule
 if TYPE_CHECKING:
     from idunno.cli.common.bar import Bar
     from idunno.client.api import Cluster
+    from idunno.client.deploy.keeping import Kept
     from idunno.client.deploy.request import DeployRequest
     from idunno.client.fetching.planning import Earlier
     from idunno.models.findings import Finding
     from idunno.models.signature import Signature
-    from idunno.scheduler.api.applications import ModelSettings
     from idunno.scheduler.api.calls import ModelInfo
 
 _ERRORS_OF_THE_MODEL: Final = (
@@ -79,7 +79,7 @@ class DeployOptions(ProjectFlags):
     workers_min: int | None
     workers_max: int | None
     batch_size: int | None
-    weight: float
+    weight: float | None
     require: tuple[str, ...]
     device: str | None
     gpus: int | None
@@ -142,7 +142,7 @@ def run_printed(words: list[str], typed: Mapping[str, Any]) -> None:
 @click.option(
     "--reset-options",
     is_flag=True,
-    help="Do not keep the serving version's app, route, container and build options.",
+    help="Drop the serving version's options. Variables, secrets and ports stay until `idunno config --unset`.",
 )
 @click.option("--dry-run", is_flag=True, help="Only show what would be served, sent and left out. Needs no cluster.")
 @click.option("--verbose", is_flag=True, help="List every difference, and in a dry run every file.")
@@ -156,7 +156,6 @@ def run_printed(words: list[str], typed: Mapping[str, Any]) -> None:
 @click.option(
     "--weight",
     type=click.FloatRange(min=0.001, max=1000),
-    default=1.0,
     metavar="W",
     help="Its relative share of the throughput. [default: 1]",
 )
@@ -265,9 +264,8 @@ def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
     models:/NAME@ALIAS, models:/NAME/VERSION and runs:/ID/PATH are read from the MLflow server in
     MLFLOW_TRACKING_URI, with your credentials. sdfs:NAME is a stored file or folder.
 
-    A redeploy of an app keeps how it is built and started, such as --web, --route, --task,
-    --container and --command. Other options are for this version only, and override the persistent
-    settings of `idunno config`.
+    Every option lasts until it is changed, except those of one rollout and its checks. Variables,
+    secrets and ports become settings when the version takes over: see `idunno config`.
 
     Before a new version serves, it answers a sample of the serving version's recent rows. If it
     fails any, it takes over only with your consent. The rows of --expect are not stored: see
@@ -331,8 +329,9 @@ def _request(name: str, path: str, options: DeployOptions) -> DeployRequest:
         ports=options["network"],
         needs=StatedNeeds.of(labels, device, gpus=options["gpus"] or 0, gpu_memory=options["gpu_memory"] or 0),
         counts=WorkerCounts(options["workers"] or 0, options["workers_min"] or 0, options["workers_max"] or 0),
-        batch_size=options["batch_size"] or 0,
+        batch_size=options["batch_size"],
         weight=options["weight"],
+        has_no_minimum=options["workers_min"] == 0,
         rollout=Rollout(options["canary"] or 0, options["shadow"], options["rule"], options["strict"]),
         keep_owner=options["keep_owner"],
         yes=options["yes"],
@@ -362,14 +361,6 @@ class _Terminal:
     def tell(self, line: str) -> None:
         self._notices.append(line)  # a step of an installation is progress, too
         note(line)
-
-    def confirm_dropped(self, bar: Bar | None) -> None:
-        """Ask at most once. Raises Exit if the user declines."""
-        if not self._must_confirm:
-            return
-        with _paused(bar):
-            agree("Deploy without them?")
-        self._must_confirm = False
 
     def show_progress(self, info: ModelInfo) -> None:
         # While workers set the version up, their steps show the progress, and name a stall.
@@ -403,8 +394,6 @@ async def _deploy(cluster: Cluster, request: DeployRequest, terminal: _Terminal)
     name = request.model
     cluster._loss_prompt = prompt = LossPrompt(cluster, yes=request.yes)
     with suppress(NotFound):  # the model is new
-        if dropped := _dropped_options(await cluster.model_settings(name), request):
-            note(f"the serving version has {dropped}: a new one does not inherit these, so repeat them to keep them")
         if prompt.may_offer and not request.rollout.is_trial:
             from idunno.features.discarded.client.endings import before_ending
 
@@ -416,7 +405,6 @@ async def _deploy(cluster: Cluster, request: DeployRequest, terminal: _Terminal)
             downloaded=bar.phase(f"{name}: downloading") if bar else None,
             sent=bar.phase(f"{name}: sending") if bar else None,
             progress=terminal.show_progress,
-            confirm_dropped=lambda: terminal.confirm_dropped(bar),
             building=bar.below if bar else None,
             found=terminal.on_finding,
             pausing=lambda: _paused(bar),
@@ -438,16 +426,6 @@ async def _deploy(cluster: Cluster, request: DeployRequest, terminal: _Terminal)
             if warning := _untried(info, await cluster.signature(name)):
                 note(warning)
     return info, urls
-
-
-def _dropped_options(before: ModelSettings, request: DeployRequest) -> str:
-    """The previous version's options for jobs that are now left at their defaults."""
-    dropped = []
-    if before.batch_size and not request.batch_size:
-        dropped.append(f"--batch-size {before.batch_size}")
-    if before.weight != 1 and request.weight == 1:
-        dropped.append(f"--weight {before.weight}")
-    return " ".join(dropped)
 
 
 async def _note_dropped_reference(cluster: Cluster, name: str, version: int) -> None:
@@ -510,12 +488,13 @@ def _version_notes(info: ModelInfo, options: DeployOptions, urls: WebUrls) -> It
     yield from urls.notes()
 
 
-def _with_settings(request: DeployRequest) -> tuple[DeployRequest, bool, Earlier | None, str]:
+def _with_settings(request: DeployRequest) -> tuple[Kept, bool, Earlier | None]:
     """The request of a dry run, with the settings of its name if a cluster answers, whether the
-    name remembers a container, the fetched files that it would keep, and a note on kept options."""
+    name remembers a container, and the fetched files that it would keep."""
     import asyncio
 
     from idunno.client.connection.locate import locate
+    from idunno.client.deploy.keeping import Kept
 
     where = settings().cluster
     is_expected = bool(where or os.environ.get("IDUNNO_CLUSTER")) or "IDUNNO_LOGIN" in os.environ
@@ -529,48 +508,55 @@ def _with_settings(request: DeployRequest) -> tuple[DeployRequest, bool, Earlier
             raise
         if is_expected or is_located:
             note(f"the settings of {request.model} are not considered: {error}")
-        return request, False, None, ""
+        return Kept(request), False, None
 
 
 async def _read_settings(
     request: DeployRequest, where: str | None, timeout_s: float
-) -> tuple[DeployRequest, bool, Earlier | None, str]:
+) -> tuple[Kept, bool, Earlier | None]:
     from idunno.client.deploy.checking import port_refusals
     from idunno.client.deploy.container_choice import remembers_container, with_device, with_serving_python
-    from idunno.client.deploy.dropping import keep_options
     from idunno.client.deploy.hint import offered_gpus
+    from idunno.client.deploy.keeping import keep_options
     from idunno.client.fetching.planning import earlier_files
     from idunno.client.serving.stored import kept_files
     from idunno.features.config.client import config_of
+    from idunno.models.hosted.config import joined
 
     async with await connect(where, timeout_s) as cluster:
         request = await with_serving_python(cluster, await with_device(cluster, request))
-        request, kept_note = await keep_options(cluster, request)
-        config = await config_of(cluster, request.model)
-        kept = await kept_files(cluster, request.model, config)
+        kept = await keep_options(cluster, request)
+        request = kept.request
+        config = joined(await config_of(cluster, request.model), request.inherited)
+        files = await kept_files(cluster, request.model, config)
         has_container = not request.project.reset and await remembers_container(cluster, request.model)
         earlier = await earlier_files(cluster, request.model, request.project)
         refusals = await port_refusals(cluster, request)
-        project = replace(request.project, config=config, kept_files=kept, ports_need_container=refusals.has_relay)
+        project = replace(request.project, config=config, kept_files=files, ports_need_container=refusals.has_relay)
         gpus = await offered_gpus(cluster, request, replace(project, path=str(request.path)))
-    return replace(request, project=replace(project, offered_gpus=gpus)), has_container, earlier, kept_note
+    return kept._replace(request=replace(request, project=replace(project, offered_gpus=gpus))), has_container, earlier
 
 
 def _show_plan(request: DeployRequest) -> None:
-    from idunno.cli.common.plan_report import report_lines
-    from idunno.client.deploy.dry_run import dry_run
+    import asyncio
 
-    request, has_container, earlier, kept_note = _with_settings(request)
-    is_first = not request.project.prefers_app  # which it does once an app serves
+    from idunno.cli.common.plan_report import report_lines
+    from idunno.client.deploy.dry_run import DeployPlan, dry_run
+
+    kept, has_container, earlier = _with_settings(request)
+
+    async def find(one: DeployRequest) -> tuple[DeployPlan, str]:
+        is_first = not one.project.prefers_app  # which it does once an app serves
+        plan = dry_run(one, str(one.path), remembers_container=has_container, earlier=earlier, is_first=is_first)
+        return plan, plan.runtime
+
     try:
-        plan = dry_run(
-            request, str(request.path), remembers_container=has_container, earlier=earlier, is_first=is_first
-        )
+        request, plan = asyncio.run(kept.first_that_fits(find))
     except InvalidArgument:
-        if kept_note:  # a kept option may be the cause
-            note(kept_note)
+        if kept.note:  # a kept option may be the cause
+            note(kept.note)
         raise
-    if kept_note:
-        plan.notes.insert(0, kept_note)
+    if kept.note and request is kept.request:
+        plan.notes.insert(0, kept.note)
     lines = report_lines(request.model, plan, is_verbose=not request.is_brief)
     result(plan, "\n".join(map(render.printable, lines)))

@@ -256,10 +256,6 @@ def confirm(action: str, *, yes: bool, refusal: Callable[[str], Exception] = usa
             raise click.exceptions.Exit(FAILED)
 
 
-def agree(prompt: str) -> None:
-    confirm(prompt, yes=False)
-
-
 @contextlib.contextmanager
 def interruptible() -> Iterator[None]:
     """The context of a prompt, which a signal must be able to end."""

@@ -7,19 +7,20 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import msgspec
 
-from idunno.base.errors import Conflict, InvalidArgument, NotFound
+from idunno.base.errors import Conflict, InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import APPLICATION_PREFIX, application_named
 from idunno.client.connection.base import log
 from idunno.client.declarations import cluster_file
 from idunno.client.declarations.cluster_file import ClusterFile
-from idunno.client.declarations.configs import config_step, split_off_sleep
+from idunno.client.declarations.configs import config_step, split_off_sleep, with_entry_values
 from idunno.client.declarations.current import claimed_names, own_name, tracking_of
 from idunno.client.declarations.datasets import dataset_steps
 from idunno.client.declarations.models import model_steps
@@ -79,7 +80,9 @@ async def steps_to(
         )
         deploys = any(change.is_deploy for change in changes)
         around = await stop_steps(cluster, name, entry, changes, is_stopped=is_stopped)
-        config, sleep = split_off_sleep(cluster, name, entry.config, stored)
+        config, sleep = split_off_sleep(
+            cluster, name, await with_entry_values(cluster, name, entry, path.parent), stored
+        )
         steps = [*around.first, *steps]
         if step := await config_step(cluster, name, config, stored, precedes_deploy=deploys):
             steps.append(step)
@@ -132,15 +135,16 @@ async def _linked_names(
     targets = dict(declared)
     owners = {name: info.owner for name, info in deployed.items()} | await claimed_names(cluster, deployed)
     for name in owners.keys() - targets.keys():
-        targets[name] = (await config_of(cluster, name)).targets
+        with suppress(PermissionDenied):  # another user's name without a version calls nothing
+            targets[name] = (await config_of(cluster, name)).targets
     staying = kept | {name for name, owner in owners.items() if owner != me}
     return set(reached_from(staying, lambda name: targets.get(name, ())))
 
 
-async def _undeploy_steps(cluster: Client, deployed: Collection[str], kept: set[str], me: str) -> list[Step]:
+async def _undeploy_steps(cluster: Client, deployed: Mapping[str, ModelInfo], kept: set[str], me: str) -> list[Step]:
     """The steps that remove the caller's models and settings, except those of the `kept` names."""
     planned = []
-    for name in sorted(set(deployed) - kept):
+    for name in sorted({name for name, info in deployed.items() if info.owner == me} - kept):
         stored = await cluster._call(STORED_MODEL, ByVersion(name))
         if stored.owner == me and await volumes_of(cluster, name):
             raise Conflict(

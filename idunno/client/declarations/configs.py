@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
 from functools import partial
+from pathlib import Path
 
 import msgspec
 
 from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.client.connection.base import Base, log, new_request
-from idunno.client.declarations.cluster_file import config_fields
+from idunno.client.declarations.cluster_file import ModelEntry, config_fields
 from idunno.client.declarations.steps import Change, Step, differences
 from idunno.features.config.api import ChangeConfig
 from idunno.features.config.client import config_of
 from idunno.features.config.client.methods import change_config
 from idunno.features.domain.client import hosts_of
 from idunno.features.secrets.client.deploying import check_has_secrets
-from idunno.models.hosted.config import CONFIG_SINCE, ModelConfig, checked, entries, version_needed
+from idunno.models.hosted.config import CONFIG_SINCE, ModelConfig, checked, entries, joined, lacking_in, version_needed
 from idunno.models.hosted.replication import flag_against_sleep
+from idunno.planner.runs.supplied import names_in
 from idunno.scheduler.api.applications import StoredModel
 
 
@@ -49,6 +52,21 @@ async def config_step(
     request = ChangeConfig(model, given, new_request(), unset)
     change = Change("change" if current else "add", "config", model, differences(_items(current), _items(wanted)))
     return Step(change, partial(_store, client, request, precedes_deploy=precedes_deploy))
+
+
+async def with_entry_values(client: Base, model: str, entry: ModelEntry, folder: Path) -> ModelConfig | None:
+    """The entry's table, with those of the name's settings that the entry itself gives. A `deploy`
+    has made settings of them, and the serving version must have them until the next one serves."""
+    if entry.config is None:
+        return None
+    current, env_file = await config_of(client, model), entry.project(folder).env_file
+    names = {*entry.env, *entry.secrets, *(await asyncio.to_thread(names_in, env_file) if env_file else ())}
+    shared = ModelConfig(
+        env={name: value for name, value in current.env.items() if name in names},
+        secrets=tuple(name for name in current.secrets if name in names),
+        network=tuple(port for port in current.network if port in entry.network),
+    )
+    return joined(entry.config, lacking_in(entry.config, shared))
 
 
 def split_off_sleep(

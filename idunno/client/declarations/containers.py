@@ -37,7 +37,8 @@ async def compare_container(
         plan = await in_thread(in_this_survey(container_plan), resolved.path, request)
     launch = Launch() if stored is None else (await stored_run_files(client, stored)).launch
     of_image = await _image_fingerprint(plan, stored.needs.container if stored else "")
-    secrets = dict((await in_thread(container_version, plan, None)).secrets)
+    planned = await in_thread(container_version, plan, None)
+    secrets = dict(planned.secrets)
     is_serving = False
     if stored is not None and launch.container is not None:
         if not of_image and await _source_of(client, stored) == resolved.source:
@@ -47,6 +48,7 @@ async def compare_container(
             del secrets[COMPOSE_BUILD]
         wanted = of_image, recorded_flags(plan), plan.options.route, dict(plan.options.env)
         is_same_start = wanted == (launch.container.fingerprint, launch.container.flags, launch.route, launch.env)
+        is_same_start &= planned.run_files.launch.defaults == launch.defaults
         is_serving = is_same_start and await _has_files(client, stored, plan)
     if not is_serving:  # so that `apply` fails before its first change
         needs = stated_needs(plan, request).before(machines.NOTHING)

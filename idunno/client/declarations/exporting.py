@@ -25,7 +25,16 @@ from idunno.client.declarations.current import claimed_names, entry_with, own_na
 from idunno.client.fetching.stored import export_fetched, has_fetched
 from idunno.client.files.local_files import replacing_aside
 from idunno.client.hub.sources import PREFIX
-from idunno.client.serving.stored import is_stored, origin_of_version, stored_bytes, stored_run_files, stored_spec
+from idunno.client.serving.stored import (
+    entry_with_env,
+    is_stored,
+    origin_of_version,
+    own_settings,
+    stored_bytes,
+    stored_run_files,
+    stored_spec,
+    with_given,
+)
 from idunno.features.accuracy.api import Tracking
 from idunno.features.config.client import config_of
 from idunno.features.replicas import client as replicas
@@ -33,11 +42,12 @@ from idunno.models.hosted.access import Access
 from idunno.models.hosted.replication import is_one_process
 from idunno.models.hosted.sizes import exact_size
 from idunno.models.kinds import Origin, entry_of, kind, upstream
+from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.launch import entry_in
 from idunno.models.kinds.repositories import Choices
 from idunno.planner.builds.places import EXPORTED_IMAGE
 from idunno.planner.projects.find import find_project
 from idunno.planner.runs.options import ProjectOptions
-from idunno.planner.runs.spec import RunSpec
 from idunno.scheduler.api.applications import STORED_MODEL, Application, ByVersion, StoredModel
 from idunno.scheduler.api.calls import ModelInfo
 
@@ -52,7 +62,11 @@ async def export(cluster: Client, path: str | os.PathLike[str] | None, models: s
     entries, at_first_version, owners, omitted = {}, set(), {}, list[str]()
     deployed = {info.model: info for info in await cluster.models()}
     for info in deployed.values():
-        stored = await cluster._call(STORED_MODEL, ByVersion(info.model))
+        try:
+            stored = await cluster._call(STORED_MODEL, ByVersion(info.model))
+        except PermissionDenied:
+            omitted.append(f"model {info.model}, which belongs to {info.owner}")
+            continue
         if models is not None and stored.awaits_example:  # its files would be deployed without the check
             omitted.append(f"model {info.model}: it has not passed the check on its example")
             continue
@@ -69,7 +83,11 @@ async def export(cluster: Client, path: str | os.PathLike[str] | None, models: s
         )
     served = set(entries)
     for name, owner in (await claimed_names(cluster, deployed)).items():
-        entries[name] = ModelEntry(config=await config_of(cluster, name))
+        try:
+            entries[name] = ModelEntry(config=await config_of(cluster, name))
+        except PermissionDenied:
+            omitted.append(f"the settings of {name}, which belong to {owner}")
+            continue
         owners[f"model {name}"] = owner
     omitted += omissions.of_configs(entries)
     tracking = dict[str, Tracking | None]()
@@ -121,6 +139,7 @@ async def _model_entry(
     spec = await stored_spec(cluster, stored, config)
     bare = await _with_needs(cluster, entry_with(stored.settings), stored)
     omitted = []
+    env = (await own_settings(cluster, stored)).env
     if info.runtime == upstream.KIND:
         entry = _with_servers(bare, await stored_bytes(cluster, stored, upstream.FILE))
     elif models is not None and spec.launch.container is not None:
@@ -132,7 +151,7 @@ async def _model_entry(
             entry = bare
             omitted.append("its image, which only its owners and admins can read")
         else:
-            await _fetch_model(cluster, stored, folder)
+            await _fetch_model(cluster, stored, folder, None if env == spec.launch.env else env)
             entry = replace(bare, path=await asyncio.to_thread(lambda: os.path.relpath(folder, start)))
     elif models is not None:
         folder = models / f"{check_label('model', info.model)}-{stored.settings.version}"
@@ -142,11 +161,11 @@ async def _model_entry(
             entry = bare
             omitted.append("its fetched files, which only its owners and admins can read")
         else:
-            await _fetch_model(cluster, stored, folder)
+            await _fetch_model(cluster, stored, folder, None if env == spec.launch.env else env)
             place, api = await asyncio.to_thread(_as_deployed, folder, stored, info.runtime, start)
             entry = replace(bare, path=place, api=api)
     else:
-        entry = _with_source(bare, info, await origin_of_version(cluster, stored), spec)
+        entry = _with_source(bare, info, await origin_of_version(cluster, stored), env)
         if entry.path and has_fetched(stored):
             omitted.append("its fetched files; in another cluster, it needs `fetch = true`")
 
@@ -179,11 +198,11 @@ async def _with_needs(cluster: Client, entry: ModelEntry, stored: StoredModel) -
     return replace(entry, require=require, device=device, gpus=gpus, gpu_memory=share)
 
 
-def _with_source(entry: ModelEntry, info: ModelInfo, origin: Origin, spec: RunSpec) -> ModelEntry:
+def _with_source(entry: ModelEntry, info: ModelInfo, origin: Origin, env: dict[str, str]) -> ModelEntry:
     """`entry` with the version's source as its path, if that always gives the same files."""
     source = info.source or origin.source
     if source.startswith((PREFIX, "models:")) or (source.startswith("runs:") and info.runtime == "mlflow"):
-        return replace(entry, path=source, env=spec.launch.env, **asdict(origin.choices))
+        return replace(entry, path=source, env=env, **asdict(origin.choices))
     return entry
 
 
@@ -194,21 +213,25 @@ def _with_servers(entry: ModelEntry, content: bytes) -> ModelEntry:
     return replace(entry, path=path, task=task, options=options)
 
 
-async def _fetch_model(cluster: Client, stored: StoredModel, folder: Path) -> None:
+async def _fetch_model(cluster: Client, stored: StoredModel, folder: Path, env: dict[str, str] | None) -> None:
+    """`env`: the version's own variables, if its files have others."""
     for file in stored.files:
         target = folder / check_file_name(file.path)
         target.parent.mkdir(parents=True, exist_ok=True)
         await cluster.get(file.name, target, version=file.version)
+        if env is not None and file.path == ENTRY:
+            await in_thread(target.write_bytes, entry_with_env(await in_thread(target.read_bytes), env))
 
 
 def _as_deployed(folder: Path, stored: StoredModel, runtime: str, start: Path) -> tuple[str, str]:
     """The path from `start` and the entry point by which the fetched files are this model again. It
     was deployed as a folder, or as one of its files."""
     entry, api = entry_of(folder, kind(runtime))
+    given = entry_in((folder / ENTRY).read_bytes()).given if (folder / ENTRY).is_file() else None
     for path in (folder, entry, *(folder / file.path for file in stored.files[:1])):
         for named in dict.fromkeys(("", api)):
             with suppress(InvalidArgument):  # try the next candidate
-                if is_stored(find_project(path, named, Choices(), ProjectOptions()), stored):
+                if is_stored(with_given(find_project(path, named, Choices(), ProjectOptions()), given), stored):
                     return os.path.relpath(path, start), named
     return os.path.relpath(folder, start), api
 

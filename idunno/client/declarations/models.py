@@ -171,6 +171,8 @@ def _runs_as_stored(entry: ModelEntry, spec: RunSpec, provisions: Provisions, st
     """Whether the version has the needs, secrets, ports and variables that the entry asks for."""
     if entry.path.startswith(mlflow.PREFIXES) and entry.env != spec.launch.env:  # its files may not be compared
         return False
+    if (stored.own_settings and stored.own_settings.env) or not entry.env.keys().isdisjoint(stored.ceded):
+        return False
     is_provided = provisions.access == stored.access and provisions.env_file.is_serving
     return is_provided and spec.needs.resolved() == stored.needs
 

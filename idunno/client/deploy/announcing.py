@@ -14,7 +14,6 @@ from idunno.base.errors import IdunnoError
 from idunno.base.text import some_of
 from idunno.client.connection.base import Base
 from idunno.client.deploy.container_choice import choose_container
-from idunno.client.deploy.dropping import announce_dropped
 from idunno.client.deploy.hint import OFFER, Hint
 from idunno.client.deploy.planning import VersionPlan
 from idunno.client.deploy.request import DeployRequest, Listener
@@ -120,17 +119,14 @@ class Forewarning:
 
 
 def announce_plan(plan: VersionPlan, listener: Listener) -> None:
-    """Raises what `listener.confirm_dropped` raises."""
     for text in _choices(plan):
         listener.warn(text)
     for text in _files(plan):
         listener.inform(text)
     if plan.spec.config:
-        tell = listener.warn if plan.spec.overridden else listener.inform
-        tell(settings_note(plan.request.model, plan.spec))
+        listener.inform(settings_note(plan.request.model, plan.spec))
     if plan.spec.config.links and plan.spec.launch.container is None:
         listener.report(Finding.outside_container(Gain.LINKS, unused_links(plan.request.model)))
-    announce_dropped(plan.request.model, plan.dropped, listener, is_declared=plan.source.is_declared)
 
 
 def settings_note(model: str, spec: RunSpec) -> str:
@@ -140,7 +136,7 @@ def settings_note(model: str, spec: RunSpec) -> str:
     applied = [key for key in entries(spec.config) if key not in overridden and key not in unused]
     parts = [f"uses {some_of(applied, KEYS_SHOWN) or 'none'}"]
     if overridden:
-        parts.append(f"its flags override {some_of(overridden, KEYS_SHOWN)}")
+        parts.append(f"its options replace {some_of(overridden, KEYS_SHOWN)}")
     if unused:
         what = "the sandbox" if spec.runtime == WEB else f"a model of kind {spec.runtime}"
         parts.append(f"{what} has no use for {some_of(unused, KEYS_SHOWN)}")

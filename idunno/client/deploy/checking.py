@@ -24,9 +24,10 @@ from idunno.features.machines import client as machines
 from idunno.features.network.api import CHECK_PORTS, CheckPorts, PortRefusals
 from idunno.features.replay.core import breaks_callers, in_words
 from idunno.features.secrets.client.deploying import Provisions, provisions_of
+from idunno.features.secrets.client.lasting import check_inherited
 from idunno.models.fetched.fitting import Misfit
 from idunno.models.findings import Gain, Refusal
-from idunno.models.hosted.config import ModelConfig
+from idunno.models.hosted.config import ModelConfig, joined
 from idunno.models.hosted.network import remedy
 from idunno.models.hosted.replication import check_may_sleep
 from idunno.models.hosted.volumes import check_one_process
@@ -47,7 +48,7 @@ class Checked(NamedTuple):
 async def check_request(client: Base, request: DeployRequest) -> Checked:
     """Raises InvalidArgument, Incompatible, NotFound, Conflict, PermissionDenied, OSError."""
     rule = await checked_rule(client, request.model, request.rollout.rule)
-    config = await config_for_deploy(client, request.model)
+    config = joined(await config_for_deploy(client, request.model), request.inherited)
     if config.sleep_after:
         check_may_sleep(request.model, "the new version", request.needs.gpus, request.counts.minimum)
     if config.volumes:
@@ -61,6 +62,7 @@ async def check_request(client: Base, request: DeployRequest) -> Checked:
             "app's route free of effects"
         )
     provisions = await provisions_of(client, request.model, request.project, request.secrets, request.ports, config)
+    await check_inherited(client, request.project, provisions, request.inherited)
     if request.keep_owner:
         await client._check_upgraded(7, "keeping a model's owner")
     if (request.needs.gpus or request.needs.gpu_memory) and not await choose_container(client, request):

@@ -17,7 +17,6 @@ from idunno.client.containers.progress import Progress
 from idunno.client.containers.rebuilding import with_base_record, without_build
 from idunno.client.containers.scratch import scratch_folder
 from idunno.client.deploy.container_choice import path_of, remembered_note
-from idunno.client.deploy.dropping import announce_dropped, find_dropped
 from idunno.client.deploy.env_files import secrets_set_by
 from idunno.client.deploy.request import DeployRequest, Listener
 from idunno.client.fetching.planning import export_at
@@ -27,7 +26,6 @@ from idunno.client.serving.stored import serving_version
 from idunno.client.sources.provenance import Resolved, fingerprint_of_files
 from idunno.features.machines import client as machines
 from idunno.models.findings import check_settled
-from idunno.models.hosted.access import Access
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.web import WEB
@@ -45,8 +43,6 @@ from idunno.planner.builds.plans import ContainerPlan, plan_container
 from idunno.planner.builds.versions import container_version, recorded_flags
 from idunno.planner.projects.sending import CREDENTIALS, summary
 from idunno.planner.projects.survey import in_this_survey
-from idunno.planner.runs.dropped import Dropped
-from idunno.planner.runs.spec import RecordedFlags, run_spec
 from idunno.scheduler.api.applications import StoredModel
 
 
@@ -86,9 +82,8 @@ async def find_container(
     expected: Iterable[Path],
     listener: Listener,
     copies: AsyncExitStack,
-) -> tuple[FoundModel, str, list[Dropped], Build | None]:
-    """The version, whose image lasts as long as `copies`, its fingerprint, the omitted options
-    that the listener has heard of, and its build."""
+) -> tuple[FoundModel, str, Build | None]:
+    """The version, whose image lasts as long as `copies`, its fingerprint, and its build."""
     plan = await in_thread(in_this_survey(container_plan), resolved.path, request, expected)
     check_settled((await in_thread(container_version, plan, None)).findings)
     if plan.options.choices:
@@ -101,8 +96,6 @@ async def find_container(
     architecture = await machines.container_architecture(
         client, request.model, needs, request.counts, is_trial=request.rollout.is_trial, warn=listener.warn
     )
-    dropped = [] if request.project.reset else await _dropped_flags(client, plan, request)
-    announce_dropped(request.model, dropped, listener, is_declared=not resolved.inherits_needs)
 
     async def check_architecture(other: str) -> None:
         if other != architecture:  # some workers may have it
@@ -124,7 +117,7 @@ async def find_container(
     if has_cuda and not (request.needs.device or plan.options.gpus_with(needs)):
         listener.inform("the image has CUDA, but gets no GPU: if it needs one, an admin deploys it with `--device gpu`")
     found = await in_thread(container_version, plan, made.image, made.fingerprint)
-    return found, await in_thread(version_fingerprint, plan, made.fingerprint), dropped, plan.build
+    return found, await in_thread(version_fingerprint, plan, made.fingerprint), plan.build
 
 
 async def _unneeded_layers(client: Base, serving: StoredModel | None, request: DeployRequest) -> KnownLayers:
@@ -132,16 +125,6 @@ async def _unneeded_layers(client: Base, serving: StoredModel | None, request: D
     if request.project.fetches or has_fetched(serving) or export_at(path_of(request)):
         return {}
     return await known_layers(client, serving)
-
-
-async def _dropped_flags(client: Base, plan: ContainerPlan, request: DeployRequest) -> list[Dropped]:
-    """They are known before a build, which may take long, or fail for the lack of one."""
-    found = await in_thread(container_version, plan, None)
-    given = plan.options.access
-    access = Access(given.secrets, given.ports, (*given.env_file, *found.secrets))
-    flags = RecordedFlags(access, request.needs, request.counts)
-    spec = await in_thread(run_spec, WEB, found.run_files, flags, plan.options.config)
-    return await find_dropped(client, await serving_version(client, request.model), request.project, found, spec, None)
 
 
 def version_fingerprint(plan: ContainerPlan, of_image: str) -> str:

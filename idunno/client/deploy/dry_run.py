@@ -21,7 +21,7 @@ from idunno.features.machines import client as machines
 from idunno.features.replicas import client as replicas
 from idunno.models.examples import example_or_path
 from idunno.models.hosted.access import Access
-from idunno.models.hosted.replication import WorkerCounts, is_one_process
+from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.kinds import FoundModel, kind, size_text
 from idunno.models.kinds.repositories import Choices
 from idunno.models.requirements.python_choice import ANY_PYTHON
@@ -248,6 +248,4 @@ def _of_files(request: DeployRequest, found: FoundModel) -> DeployPlan:
         notes.append(choice.note)
     if choice.warning:
         warnings.append(choice.warning)
-    if is_one_process(choice.replication, choice.counts) and not (choice.counts.allow_only_one or spec.launch.engine):
-        notes.append(f"if {model} already serves with replicas, it keeps them unless you add `--workers 1`")
     return DeployPlan(found.runtime, files, dict(found.left_out), notes, warnings)

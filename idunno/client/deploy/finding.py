@@ -32,7 +32,6 @@ from idunno.models.kinds import FoundModel, upstream
 from idunno.models.kinds.files import made_file
 from idunno.models.requirements.python_choice import PythonChoice
 from idunno.planner.packages.own_python import with_choice
-from idunno.planner.runs.dropped import Dropped
 from idunno.planner.runs.options import ProjectOptions
 
 if TYPE_CHECKING:
@@ -51,7 +50,6 @@ class Source:
     origin: str = ""  # the `source` that the version records
     fingerprint: str = ""
     checks: Sequence[Check] = ()  # it serves only after these have passed
-    announced: Sequence[Dropped] = ()  # the omitted options that were told before a build
     build: Build | None = None  # of its image
 
     @property
@@ -99,10 +97,8 @@ async def find_source(
 
         expected = await asyncio.to_thread(expectation.table.files) if expectation else []
         request = replace(request, project=project)
-        found, fingerprint, dropped, build = await find_container(client, resolved, request, expected, listener, copies)
-        return Source(
-            found, resolved, replace(project, container=True), resolved.source, fingerprint, checks, dropped, build
-        )
+        found, fingerprint, build = await find_container(client, resolved, request, expected, listener, copies)
+        return Source(found, resolved, replace(project, container=True), resolved.source, fingerprint, checks, build)
     found = await find_files(client, resolved, replace(request, project=project), listener, copies)
     check_settled(found.findings)
     if expectation is not None:

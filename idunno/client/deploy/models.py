@@ -63,9 +63,9 @@ class Models(Base):
         example: Any = None,
         expect: Any = None,
         workers: int = 0,
-        batch_size: int = 0,
-        weight: float = 1.0,
-        workers_min: int = 0,
+        batch_size: int | None = None,
+        weight: float | None = None,
+        workers_min: int | None = None,
         workers_max: int = 0,
         api: str = "",
         task: str = "",
@@ -125,7 +125,7 @@ class Models(Base):
         then takes rows. `requirements` is the file that lists its packages, and `groups` and
         `extras` select dependency groups and extras in it. With `relax`, pins
         without a wheel give way to the nearest releases. Its code gets the variables in `env`,
-        which every user can read, and as secrets those in `env_file` and those that `secrets`
+        and as secrets those in `env_file` and those that `secrets`
         names. It may connect to the TCP ports in `network`: see `idunno docs your-project`.
 
         With `container=True`, this machine's Podman or Docker builds the project's Dockerfile, or
@@ -147,11 +147,10 @@ class Models(Base):
         version and of later ones, until `fetch` is given again: see `idunno docs fetch`. Where its
         code chooses among several models, `fetch_only` names those to fetch.
 
-        A redeploy of an app keeps the arguments that say how it is built and started, such as
-        `route` and `command`, unless `reset_options` is set: see `idunno docs projects`.
-
-        The other arguments are for this version only. They override the settings of the name,
-        which last: see `set_config`.
+        A redeploy keeps every argument that it leaves open, unless `reset_options` is set. Only
+        those for one rollout and its checks do not last, such as `canary` and `expect`. Variables,
+        secrets and ports become settings when the version takes over, and `set_config` removes
+        them: see `idunno docs config`.
 
         In place of a path, give a fitted model of scikit-learn, XGBoost, LightGBM or CatBoost, and
         some rows as `example`. It serves only if the cluster answers them as the object does: the
@@ -175,13 +174,13 @@ class Models(Base):
         `idunno docs openai-api`. A container with a `task`, such as "chat", is served like these.
 
         `workers`, `workers_min` and `workers_max` set how many workers serve it, and `batch_size`
-        the rows per task; with zero the scheduler chooses. `weight` is its relative share of the
+        the rows per task; by default the scheduler does. `weight` is its relative share of the
         throughput. With `canary`, the new version gets that percentage of the requests; as a
         `shadow`, its outputs are only compared. `promote` or `rollback` ends the rollout, or the
         cluster does by a `rule` (see `set_rule`). Drift is measured against the table `reference`,
         without the columns in `reference_exclude` (see `set_reference`).
 
-        A web app has one process, unless `route`, several workers or its own files declare that it
+        A web app has one process, unless `route`, several workers or its model.toml declare that it
         works with replicas: see `idunno docs web-apps`.
 
         It runs only on nodes that have all labels in `require`, and with `device="gpu"` on a GPU
@@ -197,7 +196,7 @@ class Models(Base):
         refused if its inputs differ at all, or if the rows cannot be tried.
 
         Raises Conflict if a model would replace a web app, or if an admin would become the owner of
-        another user's model, which `keep_owner` avoids. `yes` confirms all of this, as `--yes` does.
+        another user's model, which `keep_owner` avoids. `yes` confirms all this, as `--yes` does.
 
         `downloaded(done, total)` and `sent(done, total)` are called with bytes, `progress` on every
         state change, and `told` with notices about the model, which are logged by default. Raises
@@ -240,7 +239,8 @@ class Models(Base):
                 fetch_only=as_names(fetch_only),
                 reset=reset_options,
             ),
-            counts=WorkerCounts(workers, workers_min, workers_max),
+            counts=WorkerCounts(workers, workers_min or 0, workers_max),
+            has_no_minimum=workers_min == 0,
             secrets=as_names(secrets),
             ports=network,
             needs=StatedNeeds.of(require, device, gpus=gpus, gpu_memory=gpu_memory),
@@ -327,7 +327,9 @@ class Models(Base):
         >>> (await cluster.rollback("digits")).version
         """
         from idunno.client.deploy.waiting import until_deployed
+        from idunno.client.serving.stored import serving_version
         from idunno.features.discarded.client.endings import before_ending
+        from idunno.features.secrets.client.lasting import keep_for_name
         from idunno.features.stops.client import reporting_kills
         from idunno.features.volumes.client.notices import explaining_files
 
@@ -335,6 +337,9 @@ class Models(Base):
         if to is not None and to < 1:
             raise InvalidArgument(f"there is no version {to}: versions start at 1")
         owner = await owner_of(self, model)
+        serving = await serving_version(self, model)
+        if serving is not None and (to or not serving.history.coming) and (to or serving.before) in serving.versions:
+            await keep_for_name(self, model, to or serving.before)
         await before_ending(self, model, log.warning)
         info = await self._call(ROLLBACK, RollbackModel(model, new_request(), to or 0), deadline)
         if info.causes_outage:

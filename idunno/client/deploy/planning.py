@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -11,9 +12,9 @@ from idunno.base.errors import InvalidArgument
 from idunno.client import compat
 from idunno.client.connection.base import Base
 from idunno.client.deploy.checking import Checked
-from idunno.client.deploy.dropping import find_dropped
 from idunno.client.deploy.env_files import check_hides_env_files
 from idunno.client.deploy.finding import Source
+from idunno.client.deploy.keeping import USUAL_APIS
 from idunno.client.deploy.request import DeployRequest
 from idunno.client.serving.stored import serving_version, with_given
 from idunno.client.sources import models as sources
@@ -21,16 +22,17 @@ from idunno.client.sources.provenance import with_differences
 from idunno.features.machines import client as machines
 from idunno.features.replicas import client as replicas
 from idunno.features.secrets.client.deploying import check_variables
+from idunno.features.secrets.client.lasting import with_settings
 from idunno.models.findings import Finding
+from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.web import WEB
-from idunno.models.kinds import WITH_OWN_STEPS, FoundModel
+from idunno.models.kinds import WITH_OWN_STEPS, FoundModel, kind
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.launch import GivenOptions, Start, entry_in
 from idunno.models.requirements.python_choice import CHOICE_SINCE
 from idunno.planner.compat import is_told_by_sentence
-from idunno.planner.runs.dropped import Dropped
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.runs.spec import RecordedFlags, RunSpec, run_spec
 from idunno.planner.runs.supplied import unsupplied
@@ -46,7 +48,7 @@ class VersionPlan:
     spec: RunSpec
     needs: StatedNeeds  # as the version records them
     replicas: replicas.Choice
-    dropped: list[Dropped]
+    settings: ModelConfig | None  # as in ModelRecord
 
 
 async def plan_version(client: Base, request: DeployRequest, checked: Checked, source: Source) -> VersionPlan:
@@ -80,29 +82,31 @@ async def plan_version(client: Base, request: DeployRequest, checked: Checked, s
     if serving is not None:
         await asyncio.to_thread(check_keeps_kind, serving.runtime, found, source.project)
     await asyncio.to_thread(check_hides_env_files, found, serving, spec.config)
-    choice = await replicas.choice_in_cluster(client, spec, serving, is_declared=source.is_declared)
-    counts = None if source.is_declared else choice.counts  # in a cluster file, an omitted count means its default
-    dropped = await find_dropped(client, serving, request.project, found, spec, counts)
-    dropped = [one for one in dropped if one not in source.announced and (one.is_setting or not request.project.reset)]
+    choice = await replicas.choice_in_cluster(client, spec, is_declared=source.is_declared)
     if serving is not None and serving.runtime == WEB and spec.runtime != WEB:
         warning = (
             f"warning: {request.model} is a web app, and becomes a model of kind {spec.runtime}, without its routes"
         )
         found = replace(found, notes=[*found.notes, warning])
-    given = await asyncio.to_thread(_given_options, source)
+    given = await asyncio.to_thread(_given_options, source, request.api)
     found = with_given(found, given)
     if (start := spec.launch.start) is not None:
         found = with_differences(found, start.differences, _stored_findings(source, start, given))
-    return VersionPlan(request, checked, replace(source, found=found), spec, needs, choice, dropped)
+    settings = None
+    if not source.is_declared:
+        project = replace(source.project, model=request.model)
+        found, provisions, settings = await with_settings(client, project, found, checked.provisions, request.inherited)
+        checked = checked._replace(provisions=provisions)
+    return VersionPlan(request, checked, replace(source, found=found), spec, needs, choice, settings)
 
 
-def _given_options(source: Source) -> GivenOptions | None:
-    """What an app's version records for the next deploy. An exported one has its own record."""
-    options = source.project
-    if source.found.runtime != WEB or os.path.isfile(Path(options.path, ENTRY)):
+def _given_options(source: Source, api: str) -> GivenOptions | None:
+    """What a version records for the next deploy. An exported one has its own record."""
+    options, is_app = source.project, source.found.runtime == WEB
+    if not kind(source.found.runtime).runs_code or (options.path and os.path.isfile(Path(options.path, ENTRY))):
         return None
     web, is_file = options.web, os.path.isfile(options.path)
-    if (web or is_file) and source.found.image is None:  # in a form that fits any path to the project
+    if is_app and (web or is_file) and source.found.image is None:  # in a form that fits any path to the project
         entry = entry_in(next(file.content for file in source.found.files if file.name == ENTRY))
         web = f"{entry.entry}:{entry.launch.app.partition(':')[2]}".removesuffix(":") if web else entry.entry
     given = GivenOptions(
@@ -114,9 +118,17 @@ def _given_options(source: Source) -> GivenOptions | None:
         relax=options.relax,
         python="" if source.found.image else options.python,
         has_foreign_code=options.has_foreign_code,
+        api=api,
     )
+    if not is_app and given == GivenOptions() and _api_of(source.found) in USUAL_APIS:
+        return None
     # `apply` of release 0.6.0 takes a record for a change of the files.
     return None if source.is_declared and given == GivenOptions() else given
+
+
+def _api_of(found: FoundModel) -> str:
+    content = next((file.content for file in found.files if file.name == ENTRY), b"")
+    return str(json.loads(content or b"{}").get("api", ""))
 
 
 def _stored_findings(source: Source, start: Start, given: GivenOptions | None) -> list[Finding]:

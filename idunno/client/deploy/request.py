@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, replace
 from idunno.client.connection.base import log
 from idunno.client.sources.provenance import Resolved
 from idunno.models.findings import Finding
+from idunno.models.hosted.config import NO_CONFIG, ModelConfig
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.kinds import FoundModel
@@ -49,8 +50,10 @@ class DeployRequest:
     ports: Sequence[int] = ()
     needs: StatedNeeds = field(default_factory=StatedNeeds)
     counts: WorkerCounts = field(default_factory=WorkerCounts)
-    batch_size: int = 0
-    weight: float = 1.0
+    has_no_minimum: bool = False  # the minimum of 0 in `counts` is given
+    batch_size: int | None = None
+    weight: float | None = None
+    inherited: ModelConfig = NO_CONFIG  # the serving version's `own_settings`
     # How it begins to serve.
     rollout: Rollout = field(default_factory=Rollout)
     keep_owner: bool = False
@@ -63,6 +66,11 @@ class DeployRequest:
     reference_exclude: Sequence[str] = ()
 
     is_brief: bool = False  # its report sums up the differences, and a dry run is of the recommended plan
+
+    @property
+    def is_declared(self) -> bool:
+        """Whether a cluster file asks for it, which states all that the version has."""
+        return isinstance(self.path, Resolved) and not self.path.inherits_needs
 
     @property
     def must_answer(self) -> bool:
@@ -86,7 +94,6 @@ class Listener:
     downloaded: Callable[[int, int], None] | None = None
     sent: Callable[[int, int], None] | None = None
     progress: Callable[[ModelInfo], None] | None = None
-    confirm_dropped: Callable[[], None] | None = None  # after the warning on dropped flags; it raises to refuse
     building: Callable[[str], None] | None = None  # gets the newest line of an engine, and "" at its end
     completed: Callable[[str], str] = lambda text: text  # completes the commands in a notice
     found: Callable[[Finding], None] = lambda finding: None  # gets what the run shows, for the hint

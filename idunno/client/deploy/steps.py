@@ -11,10 +11,10 @@ from idunno.client.connection.base import DEPLOY_S, Base
 from idunno.client.deploy.announcing import Forewarning, announce_plan
 from idunno.client.deploy.checking import check_arguments, check_ports, check_request, confirm_ending_app
 from idunno.client.deploy.container_choice import with_device, with_serving_python
-from idunno.client.deploy.dropping import keep_options
 from idunno.client.deploy.fetched import add_fetched
-from idunno.client.deploy.finding import find_source, with_locality
+from idunno.client.deploy.finding import Source, find_source, with_locality
 from idunno.client.deploy.hint import Hint, hinting
+from idunno.client.deploy.keeping import Kept, keep_options, with_counts_for
 from idunno.client.deploy.planning import VersionPlan, plan_version
 from idunno.client.deploy.reporting import report_version
 from idunno.client.deploy.request import DeployRequest, Listener
@@ -45,21 +45,30 @@ async def run_deploy(client: Base, request: DeployRequest, listener: Listener) -
 async def _attempt(client: Base, request: DeployRequest, listener: Listener) -> ModelInfo:
     request = await with_serving_python(client, await with_device(client, with_locality(client, request)))
     with surveying():
-        request, kept = await keep_options(client, request)
-        if kept:
-            listener.warn(kept)
-        hint = Hint(request, may_read=client._may_build)
-        async with hinting(client, hint, request, listener):
-            return await _steps(client, request, hint.joined_to(listener), hint)
+        kept = await keep_options(client, request)
+        if kept.note:
+            listener.warn(kept.note)
+        hint = Hint(kept.request, may_read=client._may_build)
+        async with hinting(client, hint, kept.request, listener):
+            return await _steps(client, request, kept, hint.joined_to(listener), hint)
 
 
-async def _steps(client: Base, request: DeployRequest, listener: Listener, hint: Hint) -> ModelInfo:
+async def _steps(client: Base, given: DeployRequest, kept: Kept, listener: Listener, hint: Hint) -> ModelInfo:
+    request = kept.request
     checked = await check_request(client, request)
     hint.set_config(checked.provisions.config)
     forewarning = Forewarning(client, request, hint, listener)
     await forewarning.before_build()
     async with AsyncExitStack() as copies:  # downloads and saved objects, which the upload reads
-        source = await find_source(client, request, checked.provisions, listener, copies)
+
+        async def find(candidate: DeployRequest) -> tuple[Source, str]:
+            source = await find_source(client, candidate, checked.provisions, listener, copies)
+            return source, source.found.runtime
+
+        request, source = await kept.first_that_fits(find)
+        if request is not kept.request:
+            listener.warn(f"this is no model of kind {kept.kind}, so it keeps only its workers and settings")
+        request = with_counts_for(source.found.runtime, request, given, kept.kind)
         with listener.pausing():
             await confirm_ending_app(client, request.model, source.found, yes=request.yes)
         provisions = await with_secrets(client, request.model, checked.provisions, source.found.secrets)

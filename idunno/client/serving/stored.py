@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+from collections.abc import Mapping
 from dataclasses import replace
 
 import msgspec
@@ -13,17 +14,14 @@ from idunno.client.connection.base import Base
 from idunno.client.files.files import read_file
 from idunno.features.replicas import client as replicas
 from idunno.models import model_toml
-from idunno.models.hosted.access import NO_ACCESS
-from idunno.models.hosted.config import ModelConfig
+from idunno.models.hosted.config import OF_COMPOSE, ModelConfig
 from idunno.models.hosted.containers import Container
 from idunno.models.hosted.needs import StatedNeeds
-from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.kinds import FoundModel, Origin, origin_of
 from idunno.models.kinds.files import made_file
 from idunno.models.kinds.folders import ENTRY
-from idunno.models.kinds.launch import GivenOptions, Launch, launch_in
+from idunno.models.kinds.launch import GivenOptions, launch_in
 from idunno.models.kinds.run_files import RunFiles
-from idunno.planner.runs.options import ServingFlags, number_flags
 from idunno.planner.runs.spec import RecordedFlags, RunSpec, run_spec
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion, StoredModel
 from idunno.sdfs.core.block_id import block_id
@@ -60,11 +58,22 @@ async def stored_run_files(client: Base, stored: StoredModel) -> RunFiles:
     return RunFiles(lambda name: contents[name] or None)
 
 
-def serving_flags(stored: StoredModel, launch: Launch, *, with_counts: bool) -> ServingFlags:
-    """Another user's secrets and ports are left out, since a command with them would be refused."""
-    counts = replicas.counts_of(stored) if with_counts else WorkerCounts()
-    numbers = number_flags(counts, stored.settings.batch_size, stored.settings.weight)
-    return ServingFlags(launch.env, NO_ACCESS if stored.other_authors else stored.access, numbers, launch.route)
+async def own_settings(client: Base, stored: StoredModel) -> ModelConfig:
+    """The variables, secrets and ports of a version that its name has not got: those of release
+    0.8.0 or earlier, of a cluster file, or of a deploy that has not taken over."""
+    if stored.own_settings is not None:
+        return msgspec.structs.replace(stored.own_settings, network=stored.access.ports)
+    env = launch_in(await stored_bytes(client, stored, ENTRY) or b"{}").env
+    secrets = tuple(name for name in stored.access.secret_names if name not in OF_COMPOSE)
+    env = {name: value for name, value in env.items() if name not in (*stored.ceded, *secrets)}
+    return ModelConfig(env=env, secrets=secrets, network=stored.access.ports)
+
+
+def entry_with_env(content: bytes, env: Mapping[str, str]) -> bytes:
+    """The content of an ENTRY, with these as the variables of its deploy."""
+    entry = json.loads(content)
+    launch = msgspec.structs.replace(launch_in(content), env=dict(env))
+    return json.dumps({**entry, "launch": msgspec.to_builtins(launch, order="sorted")}).encode()
 
 
 def with_given(found: FoundModel, given: GivenOptions | None) -> FoundModel:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from functools import reduce
 from typing import Final
 
 from msgspec.structs import replace
@@ -12,9 +14,11 @@ from idunno.coordinator.state_machine.machine_state import Caller, Handlers, Mac
 from idunno.coordinator.state_machine.ownership import first_owners, is_shared_with_ci, owner_of
 from idunno.coordinator.state_machine.permissions import present_actor
 from idunno.coordinator.state_machine.schema import effects as e
+from idunno.coordinator.state_machine.schema.commands import Deploy
 from idunno.coordinator.state_machine.schema.configs import ConfigRecord, SetConfig
 from idunno.coordinator.state_machine.schema.records import (
     MOVED,
+    NEVER_SERVED,
     NOT_CONFIGURED,
     Configured,
     ModelRecord,
@@ -25,7 +29,18 @@ from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.secrets import SecretRecord, holder_of, name_holder
 from idunno.coordinator.state_machine.volume_changes import check_first_path, confine_to_holder, set_takeover
-from idunno.models.hosted.config import ModelConfig, changed, normal_host, version_needed
+from idunno.models.hosted.access import NO_ACCESS, Access
+from idunno.models.hosted.config import (
+    LASTING_SINCE,
+    NO_CONFIG,
+    ModelConfig,
+    changed,
+    entries,
+    joined,
+    normal_host,
+    version_needed,
+    without,
+)
 from idunno.models.hosted.replication import flag_against_sleep
 from idunno.models.hosted.volumes import TAKEOVER_SINCE
 from idunno.wire.calls import Actor, Role
@@ -34,6 +49,7 @@ CLAIMS_MAX: Final = 1_000
 """The names of one user that have settings, and no version."""
 SECRETS_BYTES_MAX: Final = 256 * 1024
 """Of all secrets of a name, which a process gets in one message."""
+_FOR_CODE: Final = ("env.", "secret.", "network.")
 
 
 def _set_config(machine: MachineState, command: SetConfig, caller: Caller) -> Done:
@@ -44,16 +60,21 @@ def _change(machine: MachineState, command: SetConfig, actor: Actor) -> Done:
     machine.roster.require_version(*version_needed(command.given, command.unset))
     if command.takeover is not None:
         machine.roster.require_version(TAKEOVER_SINCE, "taking files over into a volume")
+    if command.cedes:
+        machine.roster.require_version(LASTING_SINCE, "replacing the options of a deploy")
     model, old = command.model, machine.configs.record(command.model)
     config = changed(old.config, command.given, command.unset, has_domain=machine.domain.active is not None)
     secrets = _new_secrets(machine, command, actor)
     awaited = _awaited(machine, old, config, command.given, actor)
-    if config == old.config and not secrets and awaited == old.awaited:
+    versions = machine.registry.versions(model)
+    ceded = [_ceding(record, command.cedes) for record in versions]
+    if config == old.config and not secrets and awaited == old.awaited and ceded == versions:
         return Done(changed=False)
     owner, *co_owners = _owners(machine, command, actor)
     reaches_code = bool(secrets) or config.for_code != old.config.for_code or awaited != old.awaited
+    reaches_code |= any(key.startswith(_FOR_CODE) for key in command.cedes)
     is_by_user = reaches_code and not actor.may(Role.ADMIN)
-    overruled = [one for one in machine.registry.versions(model) if is_by_user and is_anothers(one, actor)]
+    overruled = _overruled(machine, model, command.cedes, actor) if is_by_user else []
 
     trust.check_user(machine, actor.name)
     if config.allow_images and not old.config.allow_images and not actor.may(Role.ADMIN):
@@ -62,7 +83,7 @@ def _change(machine: MachineState, command: SetConfig, actor: Actor) -> Done:
     _check_ports(machine, sorted(set(config.network) - set(old.config.network)), owner, actor)
     _check_links(machine, old, config, command.given, actor)
     _check_running(machine, old, config, overruled)
-    _check_secrets_fit(machine, command, config)
+    _check_secrets_fit(machine, model, command.sealed, config)
     if config.volumes and not old.config.volumes:
         check_first_path(machine, model)
     if config.sleep_after and not old.config.sleep_after:
@@ -78,14 +99,104 @@ def _change(machine: MachineState, command: SetConfig, actor: Actor) -> Done:
     for user in co_owners:
         machine.shares.share(MODEL, model, user)
     _store_secrets(machine, old, config, secrets)
-    for record in overruled:
-        machine.registry.update(replace(record, configured=replace(record.configured, overruled_by=actor.name)))
+    _update_versions(machine, model, command.cedes, overruled, actor)
     if set(config.volumes) - set(old.config.volumes):
         set_takeover(machine, model, command.takeover)
     configure_versions(machine, model)
     machine.retry_failed(model)
     machine.emit(e.ModelChanged(model))
     return Done()
+
+
+def check_settings(machine: MachineState, command: Deploy, settings: ModelConfig) -> None:
+    """For the settings of a deploy. Raises Conflict, InvalidArgument."""
+    machine.roster.require_version(LASTING_SINCE, "a deploy whose variables last")
+    secrets = tuple(name for name in settings.secrets if name in command.access.secret_names)
+    ports = tuple(port for port in settings.network if port in command.access.ports)
+    if settings != ModelConfig(env=settings.env, secrets=secrets, network=ports):
+        raise InvalidArgument("a deploy sets only variables, and the secrets and ports of its version")
+    joined(machine.configs.of(command.model), settings)
+
+
+def settle_deploys(machine: MachineState) -> None:
+    """Call this after each command: any that changes a model may let a version take over."""
+    for model in dict.fromkeys(one.model for one in machine.effects if isinstance(one, e.ModelChanged)):
+        serving = machine.registry.find(model)
+        if serving is not None and serving.settings and serving.before != NEVER_SERVED and not serving.denied:
+            _settle(machine, serving, serving.settings)
+
+
+def _settle(machine: MachineState, serving: ModelRecord, given: ModelConfig) -> None:
+    """Give the name what the deploy of its serving version has set. The version's processes keep
+    their values, so none restarts. What `idunno config` would refuse stays the version's own, and
+    the next deploy takes it from there."""
+    model, actor = serving.model, present_actor(machine.roster, deployer_of(serving))
+    if serving.custody or not (trust.is_user(machine, actor.name) and trust.is_user(machine, serving.owner)):
+        return
+    ungranted = trust.ungranted(machine, serving.owner, given.network)
+    given = replace(given, network=tuple(port for port in given.network if port not in ungranted))
+    old, keys, is_by_user = machine.configs.record(model), entries(given), not actor.may(Role.ADMIN)
+    own = machine.secrets.by_variable(serving)
+    copies = [_copy_for_name(model, name, own[name]) for name in given.secrets]
+    distinct = {name: sealed for sealed, name in {one.sealed: one.name for one in copies}.items()}
+    overruled = _overruled(machine, model, keys, actor) if is_by_user and given else []
+    try:
+        config = joined(old.config, given)
+        _check_running(machine, old, config, overruled)
+        _check_secrets_fit(machine, model, distinct, config)
+    except InvalidArgument, PermissionDenied, Exhausted:
+        return
+    if given:
+        machine.configs.put(replace(old, config=config, is_by_user=is_by_user or old.is_by_user))
+        _store_secrets(machine, old, config, copies)
+        _update_versions(machine, model, keys, overruled, actor)
+        configure_versions(machine, model)
+
+
+def _copy_for_name(model: str, name: str, own: SecretRecord) -> SecretRecord:
+    """The state machine cannot decrypt an .env file, so each of its variables gets all of it."""
+    copy = replace(own, owner=name_holder(model), name=name, sealed_for=own.owner)
+    return replace(copy, sealed_as=own.name) if own.is_env_file else replace(copy, follows=True)
+
+
+def _ceding(record: ModelRecord, keys: Collection[str]) -> ModelRecord:
+    """The version without its own values for these keys, so that the name's apply."""
+    if not keys:
+        return record
+    names = {key.partition(".")[2] for key in keys if key.startswith(("env.", "secret."))}
+    access = Access(
+        tuple(name for name in record.access.secrets if name not in names),
+        tuple(port for port in record.access.ports if f"network.{port}" not in keys),
+        tuple(name for name in record.access.env_file if name not in names),
+    )
+    if record.settings is None:
+        record = replace(record, ceded=tuple(sorted({*record.ceded, *names})))
+    else:
+        own = [key for key in entries(record.settings) if key in keys or key.partition(".")[2] in names]
+        record = replace(record, settings=reduce(without, own, record.settings) or NO_CONFIG)
+    return replace(
+        record,
+        access=access or NO_ACCESS,  # a snapshot omits only the default itself
+        custody=record.custody if access else "",
+        workers_wanted=0 if "workers" in keys else record.workers_wanted,
+        workers_min=0 if "min-workers" in keys else record.workers_min,
+        workers_max=0 if "max-workers" in keys else record.workers_max,
+    )
+
+
+def _overruled(machine: MachineState, model: str, cedes: Collection[str], actor: Actor) -> list[ModelRecord]:
+    return [record for record in machine.registry.versions(model) if is_anothers(_ceding(record, cedes), actor)]
+
+
+def _update_versions(
+    machine: MachineState, model: str, cedes: Collection[str], overruled: list[ModelRecord], actor: Actor
+) -> None:
+    for record in machine.registry.versions(model):
+        new = _ceding(record, cedes)
+        if record in overruled:
+            new = replace(new, configured=replace(new.configured, overruled_by=actor.name))
+        machine.secrets.forget_version(record, but=machine.secrets.of_version(new))
+        machine.registry.update(new)
 
 
 def configure_versions(machine: MachineState, model: str) -> None:
@@ -155,7 +266,9 @@ def _check_versions_may_sleep(machine: MachineState, model: str) -> None:
     Conflict."""
     for record in (*machine.registry.versions(model)[:1], *machine.versions_in_use(model)):
         if flag := flag_against_sleep(record.needs.gpus, record.workers_min):
-            remedy = "deploy it without that"
+            remedy = (
+                "deploy it without that" if record.needs.gpus else f"run `idunno config {model} --unset min-workers`"
+            )
             if record.needs.gpus:
                 remedy += f", or instead of sleep, free its cards with `idunno stop {model}` while it is not needed"
             raise Conflict(
@@ -263,9 +376,11 @@ def _new_secrets(machine: MachineState, command: SetConfig, actor: Actor) -> lis
     return records
 
 
-def _check_secrets_fit(machine: MachineState, command: SetConfig, config: ModelConfig) -> None:
-    kept = {record.name: record.sealed for record in machine.secrets.of_name(command.model, config)}
-    if sum(map(len, (kept | command.sealed).values())) > SECRETS_BYTES_MAX:
+def _check_secrets_fit(machine: MachineState, model: str, sealed: dict[str, bytes], config: ModelConfig) -> None:
+    kept = {record.name: record for record in machine.secrets.of_name(model, config) if record.name not in sealed}
+    files = {record.sealed for record in kept.values() if record.sealed_as}
+    single = [record.sealed for record in kept.values() if not record.sealed_as]
+    if sum(map(len, (*files, *single, *sealed.values()))) > SECRETS_BYTES_MAX:
         raise Exhausted(f"the secrets of a name may have {SECRETS_BYTES_MAX:,} bytes in all: unset some")
 
 

@@ -11,7 +11,7 @@ from idunno.base.errors import Conflict, NotFound, PermissionDenied
 from idunno.base.ids import APPLICATION_PREFIX, NodeId
 from idunno.base.latency import check_timing
 from idunno.coordinator.state_machine import fitting, hand_over, reservations, trust
-from idunno.coordinator.state_machine.config_changes import close_links, configure_versions, open_links
+from idunno.coordinator.state_machine.config_changes import check_settings, close_links, configure_versions, open_links
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
 from idunno.coordinator.state_machine.ownership import claim, first_owners, owner_of
 from idunno.coordinator.state_machine.permissions import present_actor
@@ -58,6 +58,8 @@ def _deploy(machine: MachineState, command: c.Deploy, caller: Caller) -> msgspec
         check_sleep_allows(machine, command.model, command.needs.gpus, command.workers_min)
         command = _marked_if_indirect(machine, command, caller.actor.name)
         command = trust.marked_if_admins(machine, command, caller.actor)
+    if command.settings is not None and not is_retry:
+        check_settings(machine, command, command.settings)
     if command.reserve is not None and not is_retry:
         reservations.check_reserve(machine, command.reserve)
     old = machine.registry.versions(command.model)

@@ -2,7 +2,7 @@
 # machine.py apply.
 #
 # Rule 1: A version has the secrets and ports of its deployer, who has stored every file of it.
-#         Owners and co-owners do not matter, and no version inherits from another.
+#         When it takes over, they become settings of its name (config_changes.py).
 # Rule 2: A version whose deployer lacks one of them is *denied*: it has failed, and has no workers.
 #         It serves again when the right returns, but never after a revocation, because another
 #         user may get the name.
@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from idunno.base.errors import Exhausted, NotFound, PermissionDenied
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
 from idunno.coordinator.state_machine.ownership import owner_of
-from idunno.coordinator.state_machine.permissions import present_actor
+from idunno.coordinator.state_machine.permissions import owns, present_actor
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.commands import Deploy
 from idunno.coordinator.state_machine.schema.names import model_directory
@@ -114,6 +114,18 @@ def versions_of(machine: MachineState, deployer: str) -> list[ModelRecord]:
     """The kept versions that have this user's own secrets or ports."""
     records = (record for record in machine.registry.all_versions() if record.access and record.denied != REVOKED)
     return [record for record in records if deployer_of(record) == deployer and not record.custody]
+
+
+def followers(machine: MachineState, user: str, name: str) -> dict[str, SecretRecord]:
+    """By model, the copies of a user's secret that `deploy --secret` has made, while the user may
+    change them."""
+    actor = present_actor(machine.roster, user)
+    copies = {one.model: machine.secrets.find(name_holder(one.model), name) for one in machine.configs.records()}
+    return {
+        model: copy
+        for model, copy in copies.items()
+        if copy is not None and copy.follows and copy.sealed_for == user and owns(machine, actor, model)
+    }
 
 
 def enforce(machine: MachineState, user: str) -> None:
@@ -211,6 +223,10 @@ def _set_secret(machine: MachineState, command: SetSecret, caller: Caller) -> Do
                 if record.state == "failed":  # perhaps of the old value
                     machine.registry.start_over(record, machine.roster.name)
                 machine.emit(e.ModelChanged(record.model))
+        for model, copy in followers(machine, user, command.name).items():
+            machine.secrets.put(replace(copy, sealed=command.sealed, at_ms=machine.now_ms))
+            machine.retry_failed(model)
+            machine.emit(e.ModelChanged(model))
         return Done()
 
     return machine.once(command, command.name, caller, set_secret)

@@ -18,7 +18,7 @@ class Setting(msgspec.Struct, AsDataclass, frozen=True):
 
     key: str  # as `unset` takes it, such as "memory" or "env.THRESHOLD"
     value: str  # "" for a secret, and if the key says it all
-    source: str  # config | deploy (a flag of the serving version) | model.toml
+    source: str  # config | deploy (the serving version's own) | model.toml
     overridden_by: str = ""  # the source that wins; "": this one does
 
 
@@ -50,6 +50,8 @@ class ChangeConfig(msgspec.Struct, frozen=True):
     request: str
     unset: tuple[str, ...] = ()
     values: dict[str, str] = {}  # of given secrets; the others are copies of the caller's
+    cedes: tuple[str, ...] = ()  # as in SetConfig
+    from_version: bool = False  # the given secrets are copies of the serving version's
 
 
 class ConfigChanged(msgspec.Struct, frozen=True):

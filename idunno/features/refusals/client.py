@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import posixpath
 import re
@@ -14,22 +13,17 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import IdunnoError
-from idunno.base.text import some_of
 from idunno.client.connection.base import Base
-from idunno.client.serving.stored import serving_flags, serving_version, stored_spec
+from idunno.client.serving.stored import own_settings, serving_version, stored_spec
 from idunno.features.refusals.api import SANDBOX_REPORT, AskReport, SandboxReport, VersionReport
 from idunno.models.fetched.record import INDEX_PATH
 from idunno.models.findings import Finding, Gain, Kind, Remedy
-from idunno.models.hosted.access import Access
 from idunno.models.hosted.changed_files import how_to_keep, listed, volumes_for
-from idunno.models.hosted.config import NO_CONFIG, ModelConfig
+from idunno.models.hosted.config import NO_CONFIG, ModelConfig, joined
 from idunno.models.hosted.link_advice import unused_links
-from idunno.models.hosted.variables import COMPOSE_BUILD, COMPOSE_COMMAND
 from idunno.models.kinds.launch import RUNSERVER, Launch, Start
-from idunno.models.known.credential_files import ENV_FILE, ENV_TEMPLATE
 from idunno.planner.compat import causes_in, refusal_findings, stored_findings
 from idunno.planner.runs.options import ProjectOptions, recorded_options
-from idunno.planner.runs.supplied import names_in
 
 log = logging.getLogger("idunno.client")
 
@@ -110,40 +104,15 @@ async def command_advice(
         return await command_advice(client, model, others, config, is_app=is_app)
     spec = await stored_spec(client, stored, NO_CONFIG)
     files = {file.path for file in stored.files}
-    options = stored_options(model, spec.launch, spec.flags.access, files, in_container=needs_container)
-    of_file = _names_of_env_file(spec.flags.access, config)
-    if of_file:
-        options = replace(options, env_file=await asyncio.to_thread(_env_file_with, of_file))
-    serving = serving_flags(stored, spec.launch, with_counts=not config.volumes)
-    command = completed(Attempt(replace(options, config=config, serving=serving), findings=findings))
+    options = stored_options(model, spec.launch, files, in_container=needs_container)
+    config = joined(config, await own_settings(client, stored))
+    command = completed(Attempt(replace(options, config=config), findings=findings))
     gain = f"In a container, it gets {' and '.join(gains)}. " if needs_container else ""
     warm = " with a `--warm` request that starts the download" if needs_fetch else ""
-    lines = [f"{gain}In its project's folder, run this{warm}:", *command.lines()]
-    if options.env_file == UNKNOWN_FILE:
-        lines.append(f"{UNKNOWN_FILE} is your env file, which sets {some_of(sorted(of_file))}")
-    return lines
+    return [f"{gain}In its project's folder, run this{warm}:", *command.lines()]
 
 
-def _names_of_env_file(access: Access, config: ModelConfig) -> set[str]:
-    """The variables that the next version must get from that file again."""
-    return set(access.env_file) - {*config.secrets, COMPOSE_BUILD, COMPOSE_COMMAND}
-
-
-def _env_file_with(names: set[str]) -> Path:
-    """A version records only the names in its file. One of the working directory counts if no other
-    has them all."""
-    try:
-        files = [path for path in Path().iterdir() if ENV_FILE.fullmatch(path.name) and path.is_file()]
-        matching = [path for path in files if not ENV_TEMPLATE.fullmatch(path.name) and names <= names_in(path)]
-    except OSError as error:
-        log.info("the env file is not known: %s", error)
-        return UNKNOWN_FILE
-    return matching[0] if len(matching) == 1 else UNKNOWN_FILE
-
-
-def stored_options(
-    model: str, launch: Launch, access: Access, files: Collection[str], *, in_container: bool
-) -> ProjectOptions:
+def stored_options(model: str, launch: Launch, files: Collection[str], *, in_container: bool) -> ProjectOptions:
     """The options that a stored version records. `in_container`: it is to move into one, where a
     Dockerfile says itself which app starts."""
     start = launch.start or Start()
@@ -157,8 +126,6 @@ def stored_options(
         container=True if in_container or launch.container else None,
         web=_app_by_file(launch, files) if names_app else "",
         route=launch.route,
-        env=launch.env,
-        access=access,
     )
 
 

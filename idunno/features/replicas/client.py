@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from idunno.base.errors import Incompatible
 from idunno.client.connection.base import Base
 from idunno.models.hosted.config import ModelConfig
-from idunno.models.hosted.replication import FREE, INHERITED, REPLICATION_SINCE, SINGLE, WorkerCounts, is_one_process
+from idunno.models.hosted.replication import FREE, REPLICATION_SINCE, SINGLE, WorkerCounts, is_one_process
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds.launch import Launch
 from idunno.planner.runs.spec import RunSpec
@@ -27,9 +27,7 @@ class Choice(NamedTuple):
     warning: str = ""
 
 
-def choose(
-    launch: Launch, processes: int, counts: WorkerCounts, *, was_replicated: bool = False, command: str = ""
-) -> Choice:
+def choose(launch: Launch, processes: int, counts: WorkerCounts, *, command: str = "") -> Choice:
     """The choice for an app. `processes`: as in its model.toml. `command`: what precedes the flags
     of the counts in messages."""
     if launch.engine is not None and processes <= 1:
@@ -48,25 +46,15 @@ def choose(
         how = "for one process, deploy it with `--workers 1`, and `processes = 1` in model.toml"
         return Choice(replication, counts, f"{REPLICATED}, because of {promise}; {how}")
 
-    has_sessions = launch.container is not None and launch.container.framework
-    if was_replicated and not counts.allow_only_one and not has_sessions:
-        conflict = ONE_IN_COMMAND if launch.workers == 1 else "nothing declares it stateless"
-        warning = (
-            f"{REPLICATED}, because the serving version has them, although {conflict}: "
-            "deploy it with `--workers 1` for one process, or with `--workers N` to confirm the replicas"
-        )
-        return Choice(INHERITED, counts, warning=warning)
-
     reason = f", because {ONE_IN_COMMAND}" if launch.workers == 1 else ""
     return Choice(SINGLE, counts, f"the app gets one process{reason}; {HOW_TO_REPLICATE}")
 
 
 def _own_promise(launch: Launch, processes: int) -> str:
-    """The promise that is stored with the version's files; "": there is none."""
+    """The promise that is stored with the version's files; "": there is none. The workers
+    of a project's own server make none, since they share a disk, and replicas do not."""
     if processes > 1:
         return f"`processes = {processes}` in model.toml"
-    if launch.workers > 1:
-        return "the several workers of its command"
     if launch.route and launch.workers != 1:
         return "`--route`"
     return ""
@@ -79,7 +67,7 @@ def _promise_in(counts: WorkerCounts, command: str) -> str:
     return next(f"`{command}{flag} {count}`" for flag, count in options if count > 1)
 
 
-def choice_for(spec: RunSpec, *, was_replicated: bool = False) -> Choice:
+def choice_for(spec: RunSpec) -> Choice:
     """The choice for a model of any kind."""
     if spec.config.volumes:
         replication = SINGLE if spec.runtime == WEB else FREE
@@ -91,7 +79,7 @@ def choice_for(spec: RunSpec, *, was_replicated: bool = False) -> Choice:
     if spec.runtime != WEB:
         return Choice(FREE, spec.flags.counts)
     command = "" if any(spec.flags.counts) else "config "
-    choice = choose(spec.launch, spec.processes, spec.counts, was_replicated=was_replicated, command=command)
+    choice = choose(spec.launch, spec.processes, spec.counts, command=command)
     return choice._replace(counts=spec.flags.counts)
 
 
@@ -107,9 +95,9 @@ def is_replicated_app(stored: StoredModel, config: ModelConfig) -> bool:
     return not is_one_process(stored.replication, counts)
 
 
-async def choice_in_cluster(client: Base, spec: RunSpec, serving: StoredModel | None, *, is_declared: bool) -> Choice:
-    """The choice for the version that follows `serving`. `is_declared`: by a cluster file."""
-    choice = choice_for(spec, was_replicated=serving is not None and is_replicated_app(serving, spec.config))
+async def choice_in_cluster(client: Base, spec: RunSpec, *, is_declared: bool) -> Choice:
+    """The choice that this cluster can record. `is_declared`: by a cluster file."""
+    choice = choice_for(spec)
     if choice.replication != FREE:
         try:
             await client._check_upgraded(REPLICATION_SINCE, "an app with one process")

@@ -18,8 +18,8 @@ class SecretInfo(msgspec.Struct, AsDataclass, frozen=True):
 
     name: str
     updated: str  # ISO 8601, in UTC
-    models: list[str] = []  # those that have a kept version with it
-    copies: list[str] = []  # the models that have their own copy, which only `config` changes
+    models: list[str] = []  # those that get each new value
+    copies: list[str] = []  # the models that have their own copy, which stays if it is removed
 
 
 class SecretList(msgspec.Struct, frozen=True):
@@ -41,11 +41,13 @@ class DropSecret(msgspec.Struct, frozen=True):
 class EnvFile(msgspec.Struct, frozen=True):
     model: str
     values: dict[str, str]
+    kept: tuple[str, ...] = ()  # secrets of the serving version to add, as far as the caller may have them
 
 
 class SealedEnv(msgspec.Struct, frozen=True):
     sealed: bytes = b""  # equal for the same caller, model and values, and of no use to another caller
     is_serving: bool = True  # the serving version has just these
+    kept: tuple[str, ...] = ()  # those that were added
 
 
 class AskRestarts(msgspec.Struct, frozen=True):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -23,11 +23,15 @@ def variables_of(folder: Path) -> dict[str, str]:
 
 
 def set_variables(
-    folder: Path, secrets: Mapping[str, str], name_variables: Mapping[str, str], name_secrets: Mapping[str, str]
+    folder: Path,
+    secrets: Mapping[str, str],
+    name_variables: Mapping[str, str],
+    name_secrets: Mapping[str, str],
+    ceded: Collection[str] = (),
 ) -> str:
     """Call this only in a process of the model's own, before its code is imported. Returns the name
     of the variable that sets its threads, if it has one."""
-    variables = take_variables(folder, secrets, name_variables, name_secrets)
+    variables = take_variables(folder, secrets, name_variables, name_secrets, ceded)
     if "OMP_NUM_THREADS" in variables:  # or the node's value would override it in PyTorch
         variables.setdefault("MKL_NUM_THREADS", variables["OMP_NUM_THREADS"])
     os.environ.update(variables)
@@ -36,14 +40,18 @@ def set_variables(
 
 
 def take_variables(
-    folder: Path, secrets: Mapping[str, str], name_variables: Mapping[str, str], name_secrets: Mapping[str, str]
+    folder: Path,
+    secrets: Mapping[str, str],
+    name_variables: Mapping[str, str],
+    name_secrets: Mapping[str, str],
+    ceded: Collection[str] = (),
 ) -> dict[str, str]:
     """All variables of a model. From now on, this process masks the secrets in its errors."""
     files = RunFiles.in_folder(folder)
     checked_variables(files.variables())
     hidden = [*secrets.values(), *name_secrets.values()]
     text.MASKS[:] = [Mask(hidden).text] if hidden else []
-    return {**files.variables({**name_variables, **name_secrets}), **secrets}
+    return {**files.variables({**name_variables, **name_secrets}, ceded), **secrets}
 
 
 def published(signature: Signature, folder: Path, secrets: Mapping[str, str]) -> Signature:

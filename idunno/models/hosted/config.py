@@ -22,7 +22,7 @@ from idunno.models.hosted.links import LINKS_MAX, links_in, links_setting
 from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.hosted.sizes import exact_size, size_in
 from idunno.models.hosted.stopping import STOP_TIMEOUT_MAX_S
-from idunno.models.hosted.variables import checked_variables
+from idunno.models.hosted.variables import COMPOSE_BUILD, COMPOSE_COMMAND, checked_variables
 from idunno.models.hosted.volumes import (
     CACHE_SIZE_DEFAULT,
     SIZE_DEFAULT,
@@ -34,6 +34,8 @@ from idunno.models.hosted.volumes import (
 
 CONFIG_SINCE: Final = 9
 """The state machine version that brought them."""
+LASTING_SINCE: Final = 12
+"""The state machine version from which a deploy's variables, secrets and ports are settings."""
 _LATER: Final = {
     "stop_timeout": (10, "a stop timeout"),
     "links": (10, "a link"),
@@ -50,6 +52,8 @@ MEMORY_MIN: Final = 10**7
 """Less than any process needs, so a number without its unit is refused."""
 MEMORY_MAX: Final = 10**15
 WORKERS_MAX: Final = 10_000
+OF_COMPOSE: Final = (COMPOSE_BUILD, COMPOSE_COMMAND)
+"""The secrets that belong to a version's start, and never to its name."""
 HOSTS_MAX: Final = 20
 TIMEOUT_MAX_S: Final = 3_600.0
 """For a load or a call, as in model.toml."""
@@ -61,7 +65,7 @@ _HEALTH_PATH: Final = re.compile(r'/[!"$-~]{0,499}')
 class ModelConfig(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     """The settings of a name. A field with its default is not set."""
 
-    env: dict[str, str] = {}  # environment variables, which every user can read
+    env: dict[str, str] = {}  # environment variables
     secrets: tuple[str, ...] = ()  # the names of secret ones
     network: tuple[int, ...] = ()  # the TCP ports to which its code may connect
     memory: int = 0  # the limit of each process, in bytes
@@ -190,9 +194,23 @@ def version_needed(given: ModelConfig, unset: Iterable[str] = ()) -> tuple[int, 
 
 def flags_to_keep(access: Access, config: ModelConfig) -> str:
     """The flags of `idunno config` for those secrets and ports of a version that its name lacks."""
-    flags = [f"--secret {name}" for name in access.secrets if name not in config.secrets]
-    flags += ["--env-file FILE"] if set(access.env_file) - set(config.secrets) else []
+    flags = [f"--secret {name}" for name in access.secret_names if name not in (*config.secrets, *OF_COMPOSE)]
     return " ".join([*flags, *(f"--network {port}" for port in access.ports if port not in config.network)])
+
+
+def joined(config: ModelConfig, given: ModelConfig) -> ModelConfig:
+    """The settings with these variables, secrets and ports. Raises InvalidArgument."""
+    return changed(config, given, has_domain=True) if given else config
+
+
+def lacking_in(config: ModelConfig, own: ModelConfig) -> ModelConfig:
+    """The variables, secrets and ports of `own` that `config` does not name."""
+    names = {*config.env, *config.secrets}
+    return ModelConfig(
+        env={name: value for name, value in own.env.items() if name not in names},
+        secrets=tuple(name for name in own.secrets if name not in names),
+        network=tuple(port for port in own.network if port not in config.network),
+    )
 
 
 def _merged(old: Any, new: Any) -> Any:

@@ -17,7 +17,7 @@ FREE: Final = ""
 SINGLE: Final = "single"
 """One process in the cluster, unless the counts ask for several workers."""
 INHERITED: Final = "inherited"
-"""Replicas like the version before, unless the counts allow only one worker."""
+"""Replicas unless the counts allow only one worker. Releases up to 0.8.0 have recorded it."""
 REPLICATIONS: Final = (FREE, SINGLE, INHERITED)
 
 
@@ -31,6 +31,13 @@ class WorkerCounts(NamedTuple):
     def before(self, others: WorkerCounts) -> WorkerCounts:
         """These counts if any is given, and else the others."""
         return self if any(self) else others
+
+    def over(self, old: WorkerCounts) -> WorkerCounts:
+        """These counts, and of the old ones those that they leave open and do not contradict."""
+        most = self.maximum or self.wanted
+        wanted = self.wanted or (old.wanted if self.minimum <= old.wanted <= (most or old.wanted) else 0)
+        minimum = self.minimum or (old.minimum if old.minimum <= (most or old.minimum) else 0)
+        return WorkerCounts(wanted, minimum, self.maximum or (old.maximum if old.maximum >= max(self) else 0))
 
     @property
     def allow_only_one(self) -> bool:

@@ -136,6 +136,13 @@ def of_source(source: str, choices: Choices) -> Upstream:
     return _converted(Upstream, choices, addresses=addresses)
 
 
+def choices_of(content: bytes) -> Choices:
+    """Those with which `of_source` gives this stored FILE. Raises InvalidArgument."""
+    options = msgspec.to_builtins(decode(content))
+    del options["addresses"]
+    return Choices.of(",".join(options.pop("tasks", ())), "", options)
+
+
 def engine_of(choices: Choices) -> Engine | None:
     """That of a container with these choices; None for a mere web app. Raises InvalidArgument."""
     if choices.quantize:

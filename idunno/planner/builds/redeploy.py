@@ -21,8 +21,7 @@ from idunno.planner.projects import apps
 from idunno.planner.projects.find import root_of
 from idunno.planner.projects.folder import Folder
 from idunno.planner.projects.services import folder_for
-from idunno.planner.runs.dropped import ended_flag
-from idunno.planner.runs.options import ProjectOptions, recorded_options
+from idunno.planner.runs.options import ProjectOptions, may_be_copied, recorded_options
 
 
 def kept_options(options: ProjectOptions, old: Entry, files: Collection[str], *, in_container: bool) -> ProjectOptions:
@@ -53,28 +52,17 @@ def with_foreign_code(given: ProjectOptions, kept: ProjectOptions, *, is_from_pe
     return replace(kept, has_foreign_code=True)
 
 
-def kept_note(given: ProjectOptions, kept: ProjectOptions, version: int, *, keeps_one_worker: bool) -> str:
-    """One line on what `kept` adds; "" if nothing."""
-    flags = [redacted(shlex.join(flag)) for flag in kept.flags() if flag not in given.flags()]
-    parts = [kept.path] if kept.path != given.path else []
-    if kept.prefers_app and not (kept.web or given.route):
-        parts.append("the web app")
-    if keeps_one_worker:
-        parts.append("the single worker")
-    if flags:
-        parts.append(f"`{' '.join(flags)}`")
-    if not parts:
-        return ""
-    how = "`--reset-options` or `--no-container`" if kept.container != given.container else "`--reset-options`"
-    return f"{kept.model} keeps {' and '.join(parts)} of version {version}; {how} ends that"
-
-
 def replaced_copy_note(given: ProjectOptions, kept: ProjectOptions, old: Entry) -> str:
     """Names the command that `--release` drops, since its author may have added steps; else ""."""
     recorded = recorded_options(old.launch.container)
-    if kept.command or ended_flag(recorded, given) != "--command":
+    if kept.command or not _ends_command(recorded, given):
         return ""
     return f"`--release` replaces `{redacted(shlex.join(['--command', recorded.command]))}`"
+
+
+def _ends_command(recorded: ProjectOptions, options: ProjectOptions) -> bool:
+    """The first `--release` takes the place of a command that was copied from the Procfile."""
+    return bool(options.release) and not recorded.release and may_be_copied(recorded.command)
 
 
 def _of_sandbox(options: ProjectOptions, old: Entry, files: Collection[str]) -> ProjectOptions:
@@ -93,7 +81,7 @@ def _of_sandbox(options: ProjectOptions, old: Entry, files: Collection[str]) -> 
         return options
     options = replace(options, web=options.web or web, route=options.route or old.launch.route, prefers_app=True)
     options = replace(options, relax=options.relax or given.relax, python=options.python or given.python)
-    return _with_packages(options, given, folder.root)
+    return with_packages(options, given, folder.root)
 
 
 def _check_app_is_found(folder: Folder, every: list[apps.App], entry: str, web: str) -> None:
@@ -127,7 +115,7 @@ def _of_container(options: ProjectOptions, old: Entry) -> ProjectOptions:
     if not options.choices.task:
         options = replace(options, route=options.route or old.launch.route)
     if not (options.command or options.arguments or options.web):
-        command = "" if ended_flag(recorded, options) == "--command" else recorded.command
+        command = "" if _ends_command(recorded, options) else recorded.command
         options = replace(options, command=command, arguments=recorded.arguments)
     if is_image(options.path):
         return options
@@ -144,7 +132,7 @@ def _of_container(options: ProjectOptions, old: Entry) -> ProjectOptions:
             _check_starts_app(build, replace(options, web=given.web))
         return _with_build_inputs(options, recorded)
     return replace(
-        _with_packages(options, given, options.folder),
+        with_packages(options, given, options.folder),
         web=options.web or ("" if options.command else given.web),
         python=options.python or recorded.python or given.python,
         apt=options.apt or recorded.apt,
@@ -152,9 +140,9 @@ def _of_container(options: ProjectOptions, old: Entry) -> ProjectOptions:
 
 
 def _with_build_inputs(options: ProjectOptions, recorded: ProjectOptions) -> ProjectOptions:
-    """Private arguments are dropped: only the deployer may name their own variables."""
+    """A private argument comes from the environment again; `with_foreign_code` guards that."""
     recorded = for_new_device(options, recorded)
-    build_args = {**recorded.public_build_args, **options.build_args}
+    build_args = {**recorded.build_args, **options.build_args}
     return replace(options, target=options.target or recorded.target, build_args=build_args)
 
 
@@ -167,7 +155,7 @@ def _check_starts_app(build: OwnBuild, options: ProjectOptions) -> None:
         )
 
 
-def _with_packages(options: ProjectOptions, given: GivenOptions, root: Path) -> ProjectOptions:
+def with_packages(options: ProjectOptions, given: GivenOptions, root: Path) -> ProjectOptions:
     if options.requirements:  # another list has other groups
         return options
     file = _kept_file(options, root, given.requirements, "give `--requirements`") if given.requirements else None

@@ -14,8 +14,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.models.findings import Finding, Gain, Kind, Remedy
 from idunno.models.known.credentials import redacted
 from idunno.planner.builds.build import Build
-from idunno.planner.runs.dropped import may_be_copied
-from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.runs.options import ProjectOptions, may_be_copied
 from idunno.planner.starts.chains import after_steps, as_step, copied_command
 from idunno.planner.starts.recipes import Recipe
 from idunno.planner.starts.shell import Words

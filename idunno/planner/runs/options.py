@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 from collections.abc import Mapping, Sequence
 from contextvars import ContextVar
@@ -17,12 +18,10 @@ from idunno.models.hosted.access import NO_ACCESS, Access
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.containers import ARGUMENTS, RELEASE, Container, flag_words, own_architecture
 from idunno.models.hosted.needs import ANY_NODE, GPU, Needs, StatedNeeds
-from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.hosted.sizes import exact_size
 from idunno.models.kinds.repositories import Choices
 from idunno.models.known.credentials import is_credential
 
-COUNT_FLAGS: Final = ("--workers", "--min-workers", "--max-workers")
 GPU_FLAGS: Final = ("--device", "--gpus", "--gpu-memory")
 OTHER_WORDS: ContextVar[tuple[str, ...]] = ContextVar("other_words", default=())
 """The rest of the user's command line, such as `--canary 10`, which a suggested command repeats."""
@@ -52,26 +51,6 @@ def arguments_last(flags: Sequence[tuple[str, ...]]) -> list[tuple[str, ...]]:
 def flag_name(flag: str) -> str:
     """What a sentence calls it."""
     return "an argument after `--`" if flag == ARGUMENTS else flag
-
-
-def number_flags(counts: WorkerCounts, batch_size: int, weight: float) -> dict[str, float]:
-    """The values that are not defaults, by their flags."""
-    numbers = {
-        **dict(zip(COUNT_FLAGS, counts, strict=True)),
-        "--batch-size": batch_size,
-        "--weight": 0 if weight == 1 else weight,
-    }
-    return {flag: value for flag, value in numbers.items() if value}
-
-
-@dataclass(frozen=True, slots=True)
-class ServingFlags:
-    """The serving version's options that are not inherited. Printed commands repeat them."""
-
-    env: Mapping[str, str] = field(default_factory=dict)
-    access: Access = NO_ACCESS
-    numbers: Mapping[str, float] = field(default_factory=dict)  # by flag, such as "--workers"
-    route: str = ""  # for a project that is uploaded or downloaded; a local one inherits it
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,8 +109,7 @@ class ProjectOptions:
     inherited: Needs = ANY_NODE
     """Those of the flags, and of the serving version. A container is planned for its device."""
     model: str = "NAME"
-    """This and the next three only serve the commands in messages."""
-    serving: ServingFlags = field(default_factory=ServingFlags)
+    """This and the next two only serve the commands in messages."""
     path: str = ""
     access: Access = NO_ACCESS
     config: ModelConfig = field(default_factory=ModelConfig)
@@ -212,29 +190,12 @@ class ProjectOptions:
         options = dict(sorted({**old.choices.options, **self.choices.options}.items()))
         return replace(self, choices=replace(self.choices, task=self.choices.task or old.choices.task, options=options))
 
-    def with_serving_flags(self) -> ProjectOptions:
-        """With the serving version's variables, secrets and ports that nothing else supplies."""
-        if os.path.isfile(self.path) and not (self.container or self.path.endswith(".py")):
-            return self  # a model file may refuse them
-        old, own = self.serving, self.access
-        supplied = {*self.variables, *own.secret_names, *self.config.secrets}
-        if self.env_file and self.env_file.is_file():
-            from idunno.planner.runs.supplied import names_in  # it would slow other commands
-
-            supplied |= names_in(self.env_file)
-        env = {name: value for name, value in old.env.items() if name not in supplied}
-        secrets = [name for name in old.access.secrets if name not in supplied]
-        ports = [port for port in old.access.ports if port not in (*own.ports, *self.config.network)]
-        access = Access((*own.secrets, *secrets), (*own.ports, *ports), own.env_file)
-        return replace(self, env={**env, **self.env}, access=access, route=self.route or (self.web and old.route))
-
     def deploy_command(self) -> str:
         """The whole command, as an indented line."""
-        whole, others = self.with_serving_flags(), OTHER_WORDS.get()
-        own = [flag for flag in whole.flags() if flag not in set(pairwise(others))]  # both may have `--task`
-        flags = [others, *own, *(("--secret", name) for name in whole.access.secrets)]
-        flags += [("--network", str(port)) for port in whole.access.ports]
-        flags += [(flag, str(number)) for flag, number in self.serving.numbers.items() if flag not in others]
+        others = OTHER_WORDS.get()
+        own = [flag for flag in self.flags() if flag not in set(pairwise(others))]  # both may have `--task`
+        flags = [others, *own, *(("--secret", name) for name in self.access.secrets)]
+        flags += [("--network", str(port)) for port in self.access.ports]
         if self.needs.device == GPU and not set(GPU_FLAGS).intersection(others):
             flags += [("--device", GPU), *([("--gpus", str(self.needs.gpus))] if self.needs.gpus > 1 else [])]
             flags += [("--gpu-memory", exact_size(self.needs.gpu_memory))] if self.needs.gpu_memory else []
@@ -271,6 +232,11 @@ class ProjectOptions:
         """Raises InvalidArgument if any option is given."""
         if flags := self.flags():
             raise InvalidArgument(f"{flag_name(flags[0][0])} does not apply to {what}: omit it")
+
+
+def may_be_copied(command: str) -> bool:
+    """Whether it has the form `RELEASE && WEB`. No version records where its command is from."""
+    return " && " in re.sub(r"^cd ('[^']*'|\S+) && ", "", command)
 
 
 def recorded_options(container: Container | None) -> ProjectOptions:

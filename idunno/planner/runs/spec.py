@@ -43,7 +43,7 @@ class RunSpec:
 
     @property
     def overridden(self) -> ModelConfig:
-        """The settings of the name that a flag of this version replaces."""
+        """The settings of the name that this deploy replaces."""
         names = {*self.launch.env, *self.flags.access.secret_names}
         counts = self.config.counts if any(self.flags.counts) else WorkerCounts()
         return ModelConfig(

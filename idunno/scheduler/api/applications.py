@@ -9,6 +9,7 @@ import msgspec
 from idunno.base.structs import AsDataclass
 from idunno.jobs.pipeline import Pipeline
 from idunno.models.hosted.access import NO_ACCESS, Access
+from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.needs import ANY_NODE, Needs
 from idunno.scheduler.api.calls import ByModel, FileVersion, ModelInfo
 from idunno.wire.calls import Empty, Method, Role
@@ -222,6 +223,9 @@ class StoredModel(msgspec.Struct, frozen=True):
     has_weaker_author: bool | None = None  # it is from someone who could not deploy it as the caller can
     has_failed_to_start: bool = False  # it has failed, and never served
     linked_from: list[str] | None = None  # the names with an open link to the model; None up to 0.7.0
+    own_settings: ModelConfig | None = None  # the `settings` of its ModelRecord
+    ceded: tuple[str, ...] = ()  # as there
+    before: int = 0  # as there
 
     @property
     def needs(self) -> Needs:

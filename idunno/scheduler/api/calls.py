@@ -11,6 +11,7 @@ from idunno.coordinator.api import Attention
 from idunno.jobs.datasets.spec import DatasetInfo
 from idunno.jobs.pipeline import Pipeline
 from idunno.models.hosted.access import NO_ACCESS, Access
+from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.needs import CPU, GPU, Needs, StatedNeeds
 from idunno.scheduler.api.canary import CanaryRule
 from idunno.scheduler.api.replay import Replay
@@ -60,6 +61,7 @@ class DeployModel(msgspec.Struct, frozen=True):
     replication: str = ""  # as in ModelRecord; needs state machine version 9
     is_upload: bool = False  # it came over HTTP; the node that receives it says so
     knows_fetched: bool = False  # if the version lacks the fetched files of the serving one, that is intended
+    settings: ModelConfig | None = None  # as in ModelRecord; needs state machine version 12
 
     @property
     def is_guarded(self) -> bool:

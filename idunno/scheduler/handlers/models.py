@@ -42,7 +42,7 @@ from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.registry_checks import logged_files
 from idunno.models.fetched.record import INDEX_PATH
 from idunno.models.hosted.access import NO_ACCESS
-from idunno.models.hosted.config import CONFIG_SINCE, ModelConfig
+from idunno.models.hosted.config import CONFIG_SINCE, LASTING_SINCE, ModelConfig
 from idunno.models.hosted.devices import why_not_on_gpu
 from idunno.models.hosted.replication import REPLICATION_SINCE, WorkerCounts
 from idunno.models.hosted.volumes import VOLUMES_SINCE
@@ -171,6 +171,7 @@ class ModelCalls(Handlers):
             (request.has_example, 7, "checking an example"),
             (bool(request.access) or request.runtime == WEB, 8, "a web app, a secret or a port"),
             (bool(request.replication), REPLICATION_SINCE, "an app with one process"),
+            (request.settings is not None, LASTING_SINCE, "a deploy whose variables last"),
         ):
             if is_used:
                 machine.roster.require_version(since, what)
@@ -208,6 +209,7 @@ class ModelCalls(Handlers):
             must_answer=request.must_answer and machine.roster.machine_version >= 8,
             access=request.access or NO_ACCESS,  # msgspec omits only the default itself, and 0.4.0 lacks the field
             sealed_env=request.sealed_env,
+            settings=request.settings,
             replication=request.replication,
             is_indirect=_is_indirect(request) and machine.roster.machine_version >= CONFIG_SINCE,
             assign=(),

@@ -29,6 +29,7 @@ class ProcessSettings:
     in turn (hosting/restarts.py)."""
 
     variables: Mapping[str, str] = field(default_factory=dict)  # the name's plain ones
+    ceded: tuple[str, ...] = ()  # as in ModelRecord
     name_secrets: Mapping[str, str] = field(default_factory=dict, repr=False)
     secrets: Mapping[str, str] = field(default_factory=dict, repr=False)  # the version's own
     ports: tuple[int, ...] = ()  # of the version and its name

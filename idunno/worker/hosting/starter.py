@@ -215,6 +215,7 @@ def _with_settings(request: Load, settings: ProcessSettings, model: str) -> Load
         secrets=dict(settings.secrets),
         name_secrets=dict(settings.name_secrets),
         variables=dict(settings.variables),
+        ceded=settings.ceded,
         health=settings.health,
         timeouts=settings.timeouts,
         hosts=settings.hosts,

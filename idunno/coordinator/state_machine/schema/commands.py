@@ -51,6 +51,7 @@ from idunno.coordinator.state_machine.schema.roster_commands import SetTimeBack 
 from idunno.coordinator.state_machine.schema.roster_commands import TakeDigest as TakeDigest
 from idunno.coordinator.state_machine.schema.roster_commands import UpdateNode as UpdateNode
 from idunno.models.hosted.access import NO_ACCESS, Access
+from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.needs import ANY_NODE, Needs
 
 FORMAT: Final = 1
@@ -182,6 +183,7 @@ class Deploy(Record, frozen=True, tag="deploy"):
     is_indirect: bool = False  # as in ModelRecord; from state machine version 9 on
     by_admin: bool = False  # likewise; the state machine decides it again
     reserve: Reserve | None = None  # its first replicas on GPUs; from state machine version 10 on
+    settings: ModelConfig | None = None  # as in ModelRecord; from state machine version 12 on
 
 
 class Promote(Record, frozen=True, tag="promote"):

@@ -32,6 +32,7 @@ class SetConfig(Record, frozen=True, tag="set-config"):
     unset: tuple[str, ...] = ()
     sealed: dict[str, bytes] = msgspec.field(default_factory=dict)  # the given secrets, encrypted for the actor
     takeover: Takeover | None = None  # from state machine version 11 on
+    cedes: tuple[str, ...] = ()  # the keys for which the versions give up their own values; from version 12 on
 
 
 class ConfigRecord(Record, frozen=True):

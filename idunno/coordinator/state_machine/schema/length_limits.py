@@ -82,7 +82,10 @@ def _config(command: SetConfig) -> None:
     check_label("model", command.model)
     as_released = msgspec.to_builtins(command, builtin_types=(bytes,))  # see ConfigTable.capture
     _check_size("a change of settings", len(msgspec.msgpack.encode(as_released)), CONFIG_BYTES_MAX)
-    if len(command.unset) + len(command.sealed) + len(command.given.env) > CONFIG_KEYS_MAX:
+    if (
+        len(command.unset) + len(command.sealed) + len(command.given.env) > CONFIG_KEYS_MAX
+        or len(command.cedes) > 2 * CONFIG_KEYS_MAX
+    ):
         raise InvalidArgument(f"a change of settings may name {CONFIG_KEYS_MAX} keys: name fewer")
     if sorted(command.sealed) != sorted(command.given.secrets):
         raise InvalidArgument("each secret needs both its name and its encrypted value")

@@ -279,6 +279,7 @@ class Registry:
                 has_example=command.has_example,
                 must_answer=command.must_answer,
                 access=command.access,
+                settings=command.settings,
                 needs=command.needs,
                 source=command.source,
                 is_upstream=command.runtime == UPSTREAM and machine_version >= 6,

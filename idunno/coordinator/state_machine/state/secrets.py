@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 
 from idunno.coordinator.state_machine.schema.records import ModelRecord, Record, deployer_of
 from idunno.coordinator.state_machine.schema.snapshot_rows import Row
@@ -19,6 +19,9 @@ class SecretRecord(Record, frozen=True):
     outbox: bytes = b""  # of a notification target (decision 84)
     serial: int = 0  # counts the changes of the outbox
     sealed_for: str = ""  # of a copy: the user for whom it was encrypted; from state machine version 9 on
+    # These are of a copy that a deploy has given, from state machine version 12 on.
+    sealed_as: str = ""  # the name of the .env file that `sealed` is, of which only this variable counts
+    follows: bool = False  # it gets each new value of the secret of `sealed_for`
 
     @property
     def is_env_file(self) -> bool:
@@ -37,6 +40,11 @@ def name_holder(model: str) -> str:
 def holder_of(version: ModelRecord) -> str:
     """The owner of the secrets with which the version was deployed."""
     return name_holder(f"{version.model} version {version.version}") if version.custody else deployer_of(version)
+
+
+def variables_in(record: SecretRecord, version: ModelRecord) -> tuple[str, ...]:
+    """Those that the record gives to the version."""
+    return version.access.env_file if record.is_env_file else (record.name,)
 
 
 class SecretTable:
@@ -58,17 +66,21 @@ class SecretTable:
     def of_version(self, version: ModelRecord) -> list[SecretRecord]:
         """Those that the version names, as far as they exist. Later ones override earlier ones."""
         single = version.access.secret_names if version.custody else version.access.secrets
-        names = env_file_name(version.model, version.version), *single
+        names = (env_file_name(version.model, version.version), *single) if version.access.env_file else single
         return [record for name in names if (record := self.find(holder_of(version), name))]
+
+    def by_variable(self, version: ModelRecord) -> dict[str, SecretRecord]:
+        """The record that has the value of each of the version's own secrets."""
+        return {name: record for record in self.of_version(version) for name in variables_in(record, version)}
 
     def of_name(self, model: str, config: ModelConfig) -> list[SecretRecord]:
         """Those in a name's settings, as far as they exist."""
         return [record for name in config.secrets if (record := self.find(name_holder(model), name))]
 
-    def forget_version(self, version: ModelRecord) -> None:
+    def forget_version(self, version: ModelRecord, but: Container[SecretRecord] = ()) -> None:
         """Remove those that only this version has."""
         for record in self.of_version(version):
-            if version.custody or record.is_env_file:
+            if (version.custody or record.is_env_file) and record not in but:
                 self.remove(record.owner, record.name)
 
     def forget_name(self, model: str, config: ModelConfig) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from idunno.base.errors import Incompatible
 from idunno.client.connection.base import Base
 from idunno.features.config.api import GET_CONFIG, StoredConfig
-from idunno.models.hosted.config import ModelConfig
+from idunno.models.hosted.config import LASTING_SINCE, ModelConfig
 from idunno.models.hosted.stopping import stopped_error
 from idunno.scheduler.api.calls import ByModel
 
@@ -28,3 +28,12 @@ async def config_for_deploy(client: Base, model: str) -> ModelConfig:
 async def config_of(client: Base, model: str) -> ModelConfig:
     """Empty if the name has no settings, or is free."""
     return (await stored_config(client, model)).config
+
+
+async def has_lasting_deploys(client: Base) -> bool:
+    """Whether this cluster makes settings of a deploy's variables, secrets and ports."""
+    try:
+        await client._check_upgraded(LASTING_SINCE, "a deploy whose variables last")
+    except Incompatible:
+        return False
+    return True

@@ -115,6 +115,7 @@ class Configs(Base):
         >>> await cluster.set_config("digits", memory="2GB")
         >>> await cluster.set_config("digits", unset=["memory"])
         """
+        from idunno.features.config.client.sources import replacing_versions
         from idunno.planner.runs.options import as_names
 
         variables, names = checked_variables(env or {}), set(map(check_name, as_names(secrets)))
@@ -147,7 +148,9 @@ class Configs(Base):
         switches = {"public": public, "keep-logs": keep_logs, "allow-images": allow_images, "ephemeral": ephemeral}
         turned_off = [key for key, value in switches.items() if value is False]
         change = api.ChangeConfig(model, given, new_request(), (*as_names(unset), *turned_off), values)
-        return await change_config(self, change, told)
+        check_label("model", model)
+        _check_types(given)
+        return await change_config(self, await replacing_versions(self, change), told)
 
 
 async def change_config(client: Base, change: api.ChangeConfig, told: Callable[[str], None] | None) -> ConfigInfo:
@@ -205,7 +208,4 @@ def _check_types(given: ModelConfig) -> None:
 def _overridden(info: ConfigInfo, given: ModelConfig) -> Iterator[str]:
     keys = entries(given)
     if lost := [one.key for one in info.settings if one.source == CONFIG and one.overridden_by and one.key in keys]:
-        yield (
-            f"the flags of version {info.version} override {some_of(lost)}: "
-            "the setting applies from the next deploy without them"
-        )
+        yield f"version {info.version} has its own {some_of(lost)}, from a cluster file or before `idunno upgrade`"

@@ -12,12 +12,13 @@ from idunno.coordinator.ports import is_forwarded
 from idunno.coordinator.state_machine import fitting, permissions, trust
 from idunno.coordinator.state_machine.ownership import owner_of
 from idunno.coordinator.state_machine.schema.configs import SetConfig, Takeover
-from idunno.coordinator.state_machine.schema.records import MOVED, NEVER_SERVED, ModelRecord
+from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.registry_state import reason_of
 from idunno.coordinator.state_machine.state.secrets import name_holder
 from idunno.features.config import api
 from idunno.features.config.service.notices import notices
+from idunno.features.config.service.processes import following_settings
 from idunno.features.discarded.service.survey import Survey
 from idunno.features.secrets.api import Restarts
 from idunno.features.secrets.service.handlers import SecretService
@@ -52,7 +53,7 @@ class ConfigService:
     async def _set(self, call: Call[api.ChangeConfig]) -> api.ConfigChanged:
         machine, change = await self._node.cluster.read(left_s(call)), call.request
         machine.roster.require_version(*version_needed(change.given, change.unset))
-        command = SetConfig(change.model, change.given, change.unset)
+        command = SetConfig(change.model, change.given, change.unset, cedes=change.cedes)
         permissions.check(command, call.actor, machine)  # before anything is decrypted
         trust.check_user(machine, call.actor.name)
         names = checked_variables(dict.fromkeys(change.given.secrets, ""))
@@ -75,31 +76,24 @@ class ConfigService:
             return None
 
     async def _sealed(self, call: Call[api.ChangeConfig], name: str) -> bytes:
-        """The value in the request, or the caller's own, or that of a transferred version."""
+        """The value in the request, or the caller's own, or that of the serving version."""
         secrets, user, model = self._node.machine.secrets, call.actor.name, call.request.model
         value = call.request.values.get(name)
-        if value is None and (own := secrets.find(user, name)) is not None:
+        if value is None and not call.request.from_version and (own := secrets.find(user, name)) is not None:
             return own.sealed
         if value is None:
-            value = await self._handed_over(model, name)
+            value = (await self._secrets.kept(model, call.actor, [name])).get(name)
+        if value is None:
+            raise NotFound(f"you have no secret {name} to copy: run `idunno secret set {name}` first")
         old = secrets.find(name_holder(model), name)
         return await self._secrets.sealed(user, name, value, left_s(call), like=old.sealed if old else b"")
-
-    async def _handed_over(self, model: str, name: str) -> str:
-        """Raises NotFound."""
-        machine = self._node.machine
-        serving = machine.registry.find(model)
-        if serving is not None and serving.custody == MOVED and name in serving.access.secret_names:
-            values = await self._secrets.values_of(serving, machine.secrets.of_version(serving))
-            if name in values:
-                return values[name]
-        raise NotFound(f"you have no secret {name} to copy: run `idunno secret set {name}` first")
 
     async def _restarts(self, call: Call[ByModel]) -> Restarts:
         machine, model = await self._node.cluster.read(left_s(call)), call.request.model
         if fitting.why_volume_is_away(machine, model):  # it has no process to wait for
             return Restarts()
-        versions = [version for version in machine.versions_in_use(model) if not version.unloaded_by]
+        following = following_settings(machine, model)
+        versions = [one for one in machine.versions_in_use(model) if one in following and not one.unloaded_by]
         if versions and not permissions.owns(machine, call.actor, model):  # an error may quote its log
             raise PermissionDenied(f"model {model} belongs to {versions[0].owner}: ask that user or an admin")
         loading = [version for version in versions if not await self._try_if_unloaded(version)]

@@ -30,10 +30,9 @@ def notices(
     """`machine` has applied the command of this user."""
     model, given = command.model, command.given
     notes, warnings = list[str](), list[str]()
-    if not_set := [key[:80] for key in command.unset if without(before, key) == before]:
-        warnings.append(
-            f"the deployment had no setting {some_of(not_set)}; a flag of `deploy` ends only with its version"
-        )
+    not_set = [key[:80] for key in command.unset if without(before, key) == before]
+    if not_set and not command.cedes:
+        warnings.append(f"the deployment had no setting {some_of(not_set)}")
     serving = machine.registry.find(model)
     late = [name for name in (*given.env, *given.secrets) if READ_AT_START.fullmatch(name)]
     if late and not (serving and serving.needs.container):

@@ -9,10 +9,12 @@ from typing import Final
 from idunno.base.errors import ModelFailed, PermissionDenied
 from idunno.base.ids import Index
 from idunno.coordinator.state_machine import trust
+from idunno.coordinator.state_machine.machine_state import MachineState
 from idunno.coordinator.state_machine.schema.effects import Effect, ModelChanged, RosterChanged
 from idunno.coordinator.state_machine.schema.records import ModelRecord, ports_of
 from idunno.coordinator.state_machine.state.secrets import SecretRecord
 from idunno.features.secrets.service.handlers import SecretService
+from idunno.models.hosted.config import NO_CONFIG
 from idunno.models.hosted.links import links_in
 from idunno.models.hosted.web import WEB
 from idunno.models.timeouts import TimeoutSettings
@@ -50,14 +52,13 @@ class ClusterSettings(SettingsSource):
         version = self._node.machine.registry.version(*key)
         if version is None or version.denied:
             return None
-        secrets = [*self._name_secrets(version), *self._node.machine.secrets.of_version(version)]
-        return _revision(self._plain(version), secrets)
+        return _revision(self._plain(version), self._secrets_of(version))
 
     async def read(self, assignment: Assignment) -> Revision:
         key, machine = (assignment.model, assignment.version), self._node.machine
         if self.revision(key) is None and not (assignment.access.secret_names or assignment.has_settings):
             plain = ProcessSettings(ports=assignment.access.ports)
-            return Revision(_revision(plain, []), plain)
+            return Revision(_revision(plain, {}), plain)
         lacks_volume = assignment.has_volume and not machine.configs.of(assignment.model).volumes
         if self.revision(key) is None or lacks_volume:  # the scheduler may be ahead of this node
             await self._node.cluster.read(READ_S)
@@ -66,10 +67,11 @@ class ClusterSettings(SettingsSource):
             raise PermissionDenied(version.denied if version else "the version was removed: see `idunno models`")
         self._check_confined(version)
         plain, of_name, own = self._plain(version), self._name_secrets(version), machine.secrets.of_version(version)
+        revision = _revision(plain, self._secrets_of(version))
         name_secrets = await self._secrets.values_of(version, of_name)
         secrets = await self._secrets.values_of(version, own)
         whole = replace(plain, name_secrets=name_secrets, secrets=secrets, likely_target=self._likely_target(version))
-        return Revision(_revision(plain, [*of_name, *own]), whole)
+        return Revision(revision, whole)
 
     def targets(self, model: str) -> list[str]:
         return self._node.machine.configs.of(model).targets
@@ -94,8 +96,10 @@ class ClusterSettings(SettingsSource):
     def _plain(self, version: ModelRecord) -> ProcessSettings:
         """Without the secrets. A setting that means nothing to the kind restarts no process."""
         config, has_code = self._node.machine.configs.of(version.model), runs_code(version.runtime)
+        variables = config.env | (version.settings or NO_CONFIG).env if has_code else {}
         return ProcessSettings(
-            variables=config.env if has_code else {},
+            variables={name: value for name, value in variables.items() if name not in version.access.secret_names},
+            ceded=version.ceded if has_code else (),
             ports=ports_of(version) if has_code else version.access.ports,
             memory_bytes=config.memory,
             timeouts=TimeoutSettings.of(config, has_cards=bool(version.needs.gpus)),
@@ -116,7 +120,12 @@ class ClusterSettings(SettingsSource):
 
     def _name_secrets(self, version: ModelRecord) -> list[SecretRecord]:
         config = self._node.machine.configs.of(version.model)
-        return self._node.machine.secrets.of_name(version.model, config) if runs_code(version.runtime) else []
+        records = self._node.machine.secrets.of_name(version.model, config) if runs_code(version.runtime) else []
+        return [record for record in records if record.name not in (version.settings or NO_CONFIG).env]
+
+    def _secrets_of(self, version: ModelRecord) -> dict[str, SecretRecord]:
+        of_name = {record.name: record for record in self._name_secrets(version)}
+        return of_name | self._node.machine.secrets.by_variable(version) if runs_code(version.runtime) else {}
 
     def _check_confined(self, version: ModelRecord) -> None:
         """A variable can make an admin's code run other code. Raises ModelFailed."""
@@ -133,7 +142,7 @@ class ClusterSettings(SettingsSource):
     def _follow(self, index: Index, effect: Effect) -> None:
         registry = self._node.machine.registry
         if isinstance(effect, ModelChanged):
-            versions = registry.versions(effect.model)
+            versions = following_settings(self._node.machine, effect.model)
         else:  # a grant may have ended
             versions = [version for version in registry.all_versions() if version.configured.has_varied]
         for version in versions:
@@ -142,6 +151,14 @@ class ClusterSettings(SettingsSource):
                 host.restarts.check()
 
 
-def _revision(plain: ProcessSettings, secrets: list[SecretRecord]) -> object:
+def following_settings(machine: MachineState, model: str) -> list[ModelRecord]:
+    """The versions whose processes restart for new settings. A superseded one finishes its requests
+    and jobs with those that it has, or a deploy would change a job's outputs halfway."""
+    serving, pending = machine.registry.find(model), machine.registry.pending(model)
+    numbers = {*(one.version for one in (serving, pending) if one is not None), *machine.pinned_versions(model)}
+    return [one for one in machine.registry.versions(model) if one.version in numbers]
+
+
+def _revision(plain: ProcessSettings, secrets: dict[str, SecretRecord]) -> object:
     """It stays equal if a secret only gets another holder, so a hand-over restarts nothing."""
-    return plain, [(secret.sealed, secret.at_ms) for secret in secrets]
+    return plain, {name: (secret.sealed, secret.at_ms) for name, secret in secrets.items()}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
 import msgspec
@@ -14,16 +14,17 @@ from idunno.base.times import iso_time
 from idunno.coordinator.owners import model_owners
 from idunno.coordinator.ports import is_forwarded
 from idunno.coordinator.state_machine import trust
+from idunno.coordinator.state_machine.permissions import owns
 from idunno.coordinator.state_machine.schema.effects import Effect, RosterChanged, SecretSet
-from idunno.coordinator.state_machine.schema.records import ModelRecord
+from idunno.coordinator.state_machine.schema.records import MOVED, ModelRecord, deployer_of
 from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret
-from idunno.coordinator.state_machine.state.secrets import SecretRecord, env_file_name
+from idunno.coordinator.state_machine.state.secrets import SecretRecord, env_file_name, variables_in
 from idunno.features.secrets import api
 from idunno.features.secrets.core.sealing import KEY_FILE, seal, unseal
 from idunno.features.secrets.service.key_ring import KeyRing
 from idunno.models.hosted.variables import checked_variables
 from idunno.node.system.context import NodeContext
-from idunno.wire.calls import Call, Empty, Method, left_s
+from idunno.wire.calls import Actor, Call, Empty, Method, left_s
 from idunno.wire.fan_out import ask_all
 from idunno.worker.hosting.host import ModelHost
 
@@ -55,8 +56,21 @@ class SecretService:
                     f"its secret {names} cannot be decrypted, because no reachable node has the key ({KEY_FILE}): "
                     f"start a node that has it, or {_how_to_set(version, record)}"
                 )
-            values |= unseal(key, record.sealed_for or record.owner, record.name, record.sealed)
+            found = unseal(key, record.sealed_for or record.owner, record.sealed_as or record.name, record.sealed)
+            values |= {name: found[name] for name in variables_in(record, version) if name in found}
         return values
+
+    async def kept(self, model: str, actor: Actor, names: Collection[str]) -> dict[str, str]:
+        """Those of the serving version's own secrets that this user may give to another version or
+        to the name: all if they are that user's, or were transferred. Raises ModelFailed."""
+        machine = self._node.machine
+        serving = machine.registry.find(model)
+        if not names or serving is None or serving.denied == trust.REVOKED or not owns(machine, actor, model):
+            return {}
+        if serving.custody != MOVED and (serving.custody or deployer_of(serving) != actor.name):
+            return {}
+        values = await self.values_of(serving, machine.secrets.of_version(serving))
+        return {name: value for name, value in values.items() if name in names}
 
     async def sealed(self, user: str, name: str, value: str, timeout_s: float, *, like: bytes = b"") -> bytes:
         """Encrypt a secret, if possible with the key of `like`. Raises InvalidArgument."""
@@ -116,8 +130,9 @@ class SecretService:
         copies = self._copies(user)
 
         def info(record: SecretRecord) -> api.SecretInfo:
-            models = sorted({version.model for version in versions if record.name in version.access.secrets})
-            return api.SecretInfo(record.name, iso_time(record.at_ms), models, copies.get(record.name, []))
+            models = {version.model for version in versions if record.name in version.access.secrets}
+            models.update(trust.followers(self._node.machine, user, record.name))
+            return api.SecretInfo(record.name, iso_time(record.at_ms), sorted(models), copies.get(record.name, []))
 
         own = [
             record for record in self._node.machine.secrets.records() if record.owner == user and not record.is_env_file
@@ -137,14 +152,17 @@ class SecretService:
 
     async def _seal_env(self, call: Call[api.EnvFile]) -> api.SealedEnv:
         user, model = await self._user(call), check_label("model", call.request.model)
-        values, serving = checked_variables(call.request.values), self._node.machine.registry.find(model)
+        kept = await self.kept(model, call.actor, call.request.kept)
+        values, serving = checked_variables(kept | call.request.values), self._node.machine.registry.find(model)
         name = env_file_name(model, serving.version if serving else 0)
         old = record.sealed if (record := self._node.machine.secrets.find(user, name)) else b""
         sealed = seal(await self._keys.durable_key(left_s(call), like=old), user, name, values)
-        return api.SealedEnv(sealed, sealed == old)
+        return api.SealedEnv(sealed, sealed == old, tuple(kept))
 
     async def _restarts(self, call: Call[api.AskRestarts]) -> api.Restarts:
-        versions = self._versions_with(await self._user(call), call.request.name)
+        user, name, machine = await self._user(call), call.request.name, self._node.machine
+        versions = self._versions_with(user, name)
+        versions += [one for model in trust.followers(machine, user, name) for one in machine.requested_versions(model)]
         return await self.restarts_of(versions, api.RESTARTS, call)
 
     async def restarts_of[Q: msgspec.Struct](
@@ -176,7 +194,11 @@ class SecretService:
 
 
 def _how_to_set(version: ModelRecord, record: SecretRecord) -> str:
-    if record.is_env_file:
+    if record.is_env_file or record.sealed_as:
         return "deploy it again with --env-file"
-    copy = f", and then `idunno config {version.model} --secret {record.name}`" if record.sealed_for else ""
+    copy = (
+        f", and then `idunno config {version.model} --secret {record.name}`"
+        if record.sealed_for and not record.follows
+        else ""
+    )
     return f"run `idunno secret set {record.name}`{copy}"
