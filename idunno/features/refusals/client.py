@@ -28,7 +28,6 @@ from idunno.planner.runs.options import ProjectOptions, recorded_options
 log = logging.getLogger("idunno.client")
 
 REPORT_S: Final = 5.0
-UNKNOWN_FILE: Final = Path("FILE")
 
 
 async def refusals_of(client: Base, model: str, version: int) -> list[Finding]:
