@@ -20,11 +20,11 @@ from idunno.client.sources.provenance import Resolved
 from idunno.features.accuracy.api import ACCURACY, GetAccuracy
 from idunno.features.canary.core import rules
 from idunno.features.config.client import config_for_deploy
+from idunno.features.config.client.lasting import check_inherited
 from idunno.features.machines import client as machines
 from idunno.features.network.api import CHECK_PORTS, CheckPorts, PortRefusals
 from idunno.features.replay.core import breaks_callers, in_words
 from idunno.features.secrets.client.deploying import Provisions, provisions_of
-from idunno.features.secrets.client.lasting import check_inherited
 from idunno.models.fetched.fitting import Misfit
 from idunno.models.findings import Gain, Refusal
 from idunno.models.hosted.config import ModelConfig, joined

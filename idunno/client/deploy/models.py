@@ -328,8 +328,8 @@ class Models(Base):
         """
         from idunno.client.deploy.waiting import until_deployed
         from idunno.client.serving.stored import serving_version
+        from idunno.features.config.client.lasting import keep_for_name
         from idunno.features.discarded.client.endings import before_ending
-        from idunno.features.secrets.client.lasting import keep_for_name
         from idunno.features.stops.client import reporting_kills
         from idunno.features.volumes.client.notices import explaining_files
 

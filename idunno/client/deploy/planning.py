@@ -19,10 +19,10 @@ from idunno.client.deploy.request import DeployRequest
 from idunno.client.serving.stored import serving_version, with_given
 from idunno.client.sources import models as sources
 from idunno.client.sources.provenance import with_differences
+from idunno.features.config.client.lasting import with_settings
 from idunno.features.machines import client as machines
 from idunno.features.replicas import client as replicas
 from idunno.features.secrets.client.deploying import check_variables
-from idunno.features.secrets.client.lasting import with_settings
 from idunno.models.findings import Finding
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.needs import StatedNeeds

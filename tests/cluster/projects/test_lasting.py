@@ -3,7 +3,7 @@
 import pytest
 
 import idunno
-from idunno.features.secrets.client import lasting
+from idunno.features.config.client import lasting
 from tests.cluster.harness import Cluster
 
 pytestmark = pytest.mark.cluster
