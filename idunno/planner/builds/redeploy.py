@@ -143,6 +143,12 @@ def _with_build_inputs(options: ProjectOptions, recorded: ProjectOptions) -> Pro
     """A private argument comes from the environment again; `with_foreign_code` guards that."""
     recorded = for_new_device(options, recorded)
     build_args = {**recorded.build_args, **options.build_args}
+    for name, value in build_args.items():
+        if value is None and name not in options.build_args and name not in os.environ:
+            raise InvalidArgument(
+                f"{options.model} was built with a private `--build-arg {name}`, whose value is not stored: set that "
+                "variable, or give the option again"
+            )
     return replace(options, target=options.target or recorded.target, build_args=build_args)
 
 

@@ -1,6 +1,5 @@
 """Deploys and cluster files for a name that has settings, on a real node."""
 
-import shlex
 import tomllib
 
 import pytest
@@ -38,23 +37,12 @@ def project(tmp_path):
     return tmp_path / "project"
 
 
-def test_a_terminal_asks_before_it_drops_flags_and_its_command_keeps_them(cluster, client, project, monkeypatch):
-    def decline(prompt):
-        raise idunno.Cancelled("declined")
-
+def test_a_command_keeps_the_flags_of_an_earlier_deploy(cluster, client, project):
     client.deploy("m", project, env={"LIMIT": "a 'b'"}, secrets=["TOKEN"], workers=1)
-    told = []
-    monkeypatch.setattr("idunno.cli.commands.deploy.can_ask", lambda: True)
-    monkeypatch.setattr("idunno.cli.commands.deploy.agree", decline)
-    monkeypatch.setattr("idunno.cli.commands.deploy.note", told.append)
-    with pytest.raises(Exception, match="declined"):
-        cluster.look("deploy", "m", str(project))
-
-    cluster.look(*shlex.split(told[-1].splitlines()[-1])[1:])
     assert "uses env.LIMIT, secret.TOKEN" in cluster.look("deploy", "m", str(project), "--dry-run")
     assert "version 2" in cluster.look("deploy", "m", str(project))
     assert client.predict("m", [1]).outputs == [["a 'b'", "first"]]
-    assert client.model_settings("m").workers == 0
+    assert client.model_settings("m").workers == 1
     assert "env.LIMIT = a 'b'" in cluster.look("models", "m")
     for key, refusal in (("workers", "has secrets"), ("secret", "have variables")):
         client.set_config("m", unset=[key])

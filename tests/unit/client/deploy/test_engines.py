@@ -7,7 +7,7 @@ import pytest
 import idunno
 from idunno.base.errors import InvalidArgument
 from idunno.client.deploy.containers import container_plan, version_fingerprint
-from idunno.client.deploy.dropping import check_kept_model
+from idunno.client.deploy.keeping import check_kept_model
 from idunno.client.deploy.reporting import report_signature
 from idunno.client.deploy.request import DeployRequest
 from idunno.models.hosted.config import ModelConfig

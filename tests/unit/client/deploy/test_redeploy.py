@@ -1,4 +1,4 @@
-"""What a redeploy keeps of the serving version, and what printed commands repeat."""
+"""What a redeploy keeps of the serving version."""
 
 import pickle
 import shlex
@@ -9,13 +9,12 @@ import pytest
 from idunno.base.errors import InvalidArgument
 from idunno.client.deploy.planning import check_keeps_kind
 from idunno.models.hosted.access import Access
-from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.containers import Container
 from idunno.models.kinds.launch import Entry, GivenOptions, Launch
 from idunno.models.kinds.repositories import Choices
 from idunno.planner.builds.redeploy import kept_options, with_foreign_code
 from idunno.planner.projects.find import find_project
-from idunno.planner.runs.options import ProjectOptions, ServingFlags
+from idunno.planner.runs.options import ProjectOptions
 from tests.containers.engine import write_files
 
 APP = "import flask\napp = flask.Flask(__name__)\napp.get('/')(str)\n"
@@ -137,12 +136,6 @@ def test_an_app_may_move_or_be_ignored_but_is_not_lost_by_a_change_of_its_code(p
         kept(old)
     write_files(project, {".idunnoignore": "main.py"})
     assert kept(old) == ""
-
-
-def test_a_printed_command_repeats_what_nothing_else_supplies():
-    serving = ServingFlags(dict.fromkeys("ABC", "old"), Access(("KEY",), (443,)), {"--workers": 2})
-    options = ProjectOptions(path=".", env={"A": "new"}, config=ModelConfig(env={"B": "set"}), serving=serving)
-    assert options.deploy_command().endswith(". --env A=new --env C=old --secret KEY --network 443 --workers 2")
 
 
 @pytest.mark.parametrize("code", [{"command": "serve"}, {"web": "main:make('x')"}])

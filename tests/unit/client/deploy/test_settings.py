@@ -1,7 +1,5 @@
 """How a version's flags, its name's settings and its model.toml combine."""
 
-import subprocess
-
 import msgspec
 import pytest
 
@@ -19,7 +17,6 @@ from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.repositories import Choices
 from idunno.models.kinds.run_files import RunFiles
 from idunno.planner.projects.find import find_project
-from idunno.planner.runs.dropped import dropped_counts, dropped_flags, dropped_warning
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.runs.spec import RecordedFlags, run_spec
 from idunno.planner.runs.supplied import unsupplied
@@ -47,30 +44,9 @@ def test_settings_that_a_kind_ignores_are_named():
 
 
 def test_the_counts_of_the_name_promise_replicas_and_stay_out_of_the_version():
-    choice = choice_for(spec(ModelConfig(workers=3)), was_replicated=True)
+    choice = choice_for(spec(ModelConfig(workers=3)))
     assert (choice.replication, choice.counts, choice.warning) == (SINGLE, (0, 0, 0), "")
     assert "because of `config --workers 3`" in choice.note
-
-
-@pytest.mark.parametrize("value", ["", "a b", "it's $HOME `x`", "é\t'\\\n\x1b"])
-def test_a_shell_reads_the_advised_command_as_the_dropped_flags(value):
-    old = spec(access=Access(("S",), (443,), ("F", "G")), env={"A": value}, route="/p")
-    text, command = dropped_warning("m", dropped_flags(old, spec(), "my app/.env")).split("\n\n")
-    words = subprocess.check_output(["bash", "-c", f"printf '%s|' {command}"]).decode()
-    assert words == f"idunno|config|m|--env|A={value}|--secret|S|--env-file|my app/.env|--network|443|"
-    assert "repeat `--route /p`" in text
-
-
-def test_what_the_name_supplies_is_not_dropped():
-    old = spec(access=Access(("S",), (443,), ("F",)), env={"A": "1", "B": "2", "C": "3"})
-    new = spec(ModelConfig(env={"F": ""}, secrets=("A", "S"), network=(443,)), b'env = {B = "2", C = "4"}')
-    assert [one.value for one in dropped_flags(old, new, "FILE")] == ["C=3"]
-    assert dropped_counts(WorkerCounts(2), WorkerCounts(), WorkerCounts(3)) == []
-
-
-def test_no_setting_is_advised_that_the_new_flags_would_override():
-    dropped = dropped_counts(WorkerCounts(2, 1), WorkerCounts(2), WorkerCounts(0, 1))
-    assert dropped_warning("m", dropped).endswith("repeat `--min-workers 1`")
 
 
 @pytest.mark.parametrize("config", [ModelConfig(secrets=("S",)), ModelConfig(network=(443,))])
@@ -92,12 +68,6 @@ def test_settings_hide_warnings_and_change_no_file(tmp_path):
     assert plain.unused_env_file
     [warning] = map(str, unsupplied(found.findings, config))
     assert "OTHER" in warning
-
-
-def test_a_cluster_file_is_not_advised_a_command_that_it_would_undo():
-    warning = dropped_warning("m", dropped_flags(spec(env={"A": "1"}), spec(), "FILE"), is_declared=True)
-    assert "cluster file" in warning
-    assert "idunno config" not in warning
 
 
 def app_with(folder, files, **options):

@@ -16,9 +16,9 @@ from tests.support.state_machine import N1, N2, SYSTEM, World, block, machine_fr
 from tests.unit.worker.core.support import serve, start
 
 
-def outcome(*, route="", command=0, processes=0, was_replicated=False, **counts):
+def outcome(*, route="", command=0, processes=0, **counts):
     launch = Launch(route=route, workers=command)
-    choice = choose(launch, processes, WorkerCounts(**counts), was_replicated=was_replicated)
+    choice = choose(launch, processes, WorkerCounts(**counts))
     assert bool(choice.note) != bool(choice.warning)
     result = "one" if is_one_process(choice.replication, choice.counts) else "replicas"
     return f"{result}, warned" if choice.warning else result
@@ -36,18 +36,13 @@ def outcome(*, route="", command=0, processes=0, was_replicated=False, **counts)
         ({"command": 4, "route": "/p", "wanted": 1, "processes": 1}, "one"),
         ({"route": "/p"}, "replicas"),
         ({"route": "/p", "processes": 1}, "replicas"),
-        ({"command": 2}, "replicas"),
+        ({"command": 4}, "one"),
         ({"wanted": 2}, "replicas"),
         ({"minimum": 2}, "replicas"),
         ({"maximum": 2}, "replicas"),
         ({"processes": 2, "wanted": 1}, "replicas"),
         ({"command": 1, "wanted": 2}, "replicas, warned"),
         ({"command": 1, "processes": 2}, "replicas, warned"),
-        ({"was_replicated": True}, "replicas, warned"),
-        ({"was_replicated": True, "command": 1, "route": "/p"}, "replicas, warned"),
-        ({"was_replicated": True, "route": "/p"}, "replicas"),
-        ({"was_replicated": True, "wanted": 1}, "one"),
-        ({"was_replicated": True, "maximum": 1}, "one"),
     ],
     ids=str,
 )

@@ -1,6 +1,5 @@
 """The command that `idunno models` prints for what a running app was refused."""
 
-from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -14,44 +13,28 @@ from idunno.models.hosted.config import ModelConfig
 from idunno.models.kinds.launch import Launch
 from idunno.planner.runs.spec import RecordedFlags
 from idunno.scheduler.api.applications import ModelSettings, StoredModel
-from tests.containers.engine import write_files
 
 PORT, DOWNLOAD = Remedy(ports=(5432,)), Remedy(fetch=True)
 
 
 @pytest.fixture
 def advice(tmp_path, monkeypatch):
-    async def words(*remedies, in_env_file=(), secrets=(), private_files=()):
+    async def words(*remedies, in_env_file=(), private_files=()):
         spec = SimpleNamespace(launch=Launch(), flags=RecordedFlags(Access(env_file=in_env_file)))
         private = [SimpleNamespace(path=path) for path in private_files]
         stored = StoredModel(ModelSettings("rag", 1, workers=0, batch_size=0), "ada", [], [], private_files=private)
         monkeypatch.setattr(refusals, "serving_version", AsyncMock(return_value=stored))
         monkeypatch.setattr(refusals, "stored_spec", AsyncMock(return_value=spec))
         findings = [Finding(Kind.REFUSED_CALL, "", "", one) for one in remedies]
-        lines = await refusals.command_advice(None, "rag", findings, ModelConfig(secrets=secrets), is_app=True)
+        lines = await refusals.command_advice(None, "rag", findings, ModelConfig(), is_app=True)
         return " ".join(line for line in lines if line.startswith("  ")).split()
 
     monkeypatch.chdir(tmp_path)
     return words
 
 
-@pytest.mark.real_time
-@pytest.mark.parametrize(
-    ("files", "named"),
-    [
-        ({"speech.env": "KEY=1", ".env": "OTHER=1", "sample.env": "KEY="}, "speech.env"),
-        ({".env": "OTHER=1"}, "FILE"),
-        ({".env": "KEY=1", "prod.env": "KEY=2"}, "FILE"),
-    ],
-)
-async def test_an_env_file_is_named_only_if_it_is_the_one(advice, files, named):
-    write_files(Path(), files)
-    words = await advice(PORT, in_env_file=("KEY",))
-    assert words[words.index("--env-file") + 1] == named
-
-
-async def test_no_env_file_is_needed_for_what_the_settings_have(advice):
-    assert "--env-file" not in await advice(PORT, in_env_file=("KEY",), secrets=("KEY",))
+async def test_no_env_file_is_repeated(advice):
+    assert "--env-file" not in await advice(PORT, in_env_file=("KEY",))
 
 
 async def test_a_version_with_fetched_files_is_not_told_to_repeat_its_fetch(advice):

@@ -15,9 +15,7 @@ from idunno.models.hosted.access import Access
 from idunno.models.kinds.launch import Entry
 from idunno.planner.builds.redeploy import kept_options, with_foreign_code
 from idunno.planner.builds.versions import container_version
-from idunno.planner.runs.dropped import dropped_flags
 from idunno.planner.runs.options import ProjectOptions
-from idunno.planner.runs.spec import RecordedFlags, run_spec
 from idunno.planner.starts.recipes import Recipe, of_dockerfile
 from tests.unit.planner.builds.support import FLASK, plan_of, version_of
 
@@ -120,17 +118,21 @@ def test_what_has_no_effect_gets_a_warning():
         assert named in warning
 
 
-def test_a_redeploy_keeps_all_but_private_values_and_names_those(monkeypatch):
+def test_a_redeploy_takes_private_values_from_the_environment_again(monkeypatch):
     monkeypatch.setenv("TOKEN", "hunter2")
     options = {"target": "cpu", "build_args": {"MODEL": "a", "SIZE": "b", "TOKEN": None}, "arguments": ("-x", "a b")}
     old = Entry(launch=version_of(FILES, **options).run_files.launch)
     kept = kept_options(ProjectOptions(path=".", build_args={"SIZE": "c"}), old, (), in_container=True)
-    assert (kept.target, kept.build_args, kept.arguments) == ("cpu", {"MODEL": "a", "SIZE": "c"}, ("-x", "a b"))
+    assert (kept.target, kept.build_args, kept.arguments) == (
+        "cpu",
+        {"MODEL": "a", "SIZE": "c", "TOKEN": None},
+        ("-x", "a b"),
+    )
     assert not kept_options(ProjectOptions(path=".", command="a"), old, (), in_container=True).arguments
 
-    new = {name: getattr(kept, name) for name in options}
-    specs = [run_spec("web", version_of(FILES, **one).run_files, RecordedFlags()) for one in (options, new)]
-    assert [(one.flag, one.value) for one in dropped_flags(*specs, "")] == [("--build-arg", "TOKEN")]
+    monkeypatch.delenv("TOKEN")
+    with pytest.raises(InvalidArgument, match="--build-arg TOKEN"):
+        kept_options(ProjectOptions(path="."), old, (), in_container=True)
 
 
 def test_the_arguments_of_another_user_are_code():

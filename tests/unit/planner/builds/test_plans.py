@@ -10,8 +10,6 @@ import pytest
 import idunno
 from idunno.planner.builds.here_documents import without_here_documents
 from idunno.planner.builds.versions import container_version
-from idunno.planner.runs.dropped import dropped_flags
-from idunno.planner.runs.spec import RecordedFlags, run_spec
 from tests.containers.engine import write_files
 from tests.unit.planner.builds.support import BASE, FLASK, plan_of, version_of
 
@@ -101,14 +99,6 @@ def test_a_plain_app_has_no_differences_and_publishes_no_code():
 )
 def test_a_command_gets_a_shell_only_if_it_needs_one(line, words):
     assert version_of({"Dockerfile": BASE}, command=line).run_files.launch.container.command == words
-
-
-def test_forgotten_options_are_dropped_and_changed_ones_are_not():
-    def spec(**options):
-        return run_spec("web", version_of({"app.py": FLASK}, **options).run_files, RecordedFlags())
-
-    dropped = dropped_flags(spec(port=80, python="3.9", apt=("jq", "sox")), spec(python="3.10", apt=("jq",)), "")
-    assert [one.what for one in dropped] == ["--port 80", "--apt sox"]
 
 
 @pytest.mark.parametrize(

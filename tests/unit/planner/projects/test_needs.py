@@ -292,7 +292,7 @@ async def test_a_running_app_gets_one_command_for_all_refusals(monkeypatch):
     lines = await refusals.command_advice(None, "rag", warnings, ModelConfig(network=(443,)), is_app=True)
     assert lines[1:] == [
         "  idunno config rag --volume data",
-        f"  {DEPLOY} --web app:app --container --fetch --network 5432 --batch-size 8",
+        f"  {DEPLOY} --web app:app --container --fetch --network 5432",
     ]
 
 
