@@ -47,7 +47,7 @@ def test_a_model_replaces_an_app_only_with_consent(client, tmp_path):
     client.deploy("shop", tmp_path / "site", web="app:app")
     with pytest.raises(idunno.Conflict, match="web app"):
         client.deploy("shop", "example:echo")
-    assert client.deploy("shop", "example:echo", yes=True).version == 2
+    assert client.deploy("shop", "example:echo", yes=True).runtime != "web"
 
 
 @pytest.mark.parametrize("node_tells", [True, False], ids=["this release", "0.7.0"])
