@@ -43,6 +43,7 @@ class Kind(StrEnum):
     FAILED_LOAD = "failed load"
     REFUSED_CALL = "refused call"  # a connection or a download
     REFUSED_PROGRAM = "refused program"
+    REJECTED_HOSTS = "rejected hosts"  # by the app; the subject has them, with commas
     OTHER = "other"
 
 

@@ -21,7 +21,7 @@ from idunno.base.errors import (
 )
 from idunno.base.ids import begun_by, check_label
 from idunno.base.text import some_of
-from idunno.client.connection.base import TRANSFER_S, Base, log, new_request
+from idunno.client.connection.base import TRANSFER_S, Base, new_request
 from idunno.client.serving.model_files import confirm_taking, discard_model, put_model
 from idunno.features.config.client import config_for_deploy
 from idunno.features.training.api import (

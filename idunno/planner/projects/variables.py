@@ -34,7 +34,8 @@ _OF_THE_IMAGE: Final = re.compile(
     r"|(APP_MODULE|WEB_CONCURRENCY|GUNICORN_CMD_ARGS|UVICORN_(HOST|PORT|WORKERS))=.*|FLASK_ENV=production"
     r"|(LANG|LC_\w+)=(C|en_US)\b.*"
 )
-"""The variables that change no response, or that idunno has read as a part of the command."""
+"""The variables that change no response, or that idunno has read as a part of the command. They
+apply only if the code reads them."""
 _NAMES_INDEX: Final = re.compile(r"(PIP|UV)_\w*(INDEX|INDEX_URL|FIND_LINKS)|PIPENV_PYPI_MIRROR")
 _SWITCH: Final = re.compile(r"(?i)[\d.]{0,5}|true|false|yes|no|on|off")
 _ABSOLUTE: Final = re.compile(r"(sqlite[\w+]*:///|file:(?://)?|)(/(?!/).*)")
@@ -76,7 +77,8 @@ def for_sandbox(
     options: ProjectOptions,
 ) -> Variables:
     """`code`: the text of its modules. `directory`: where it runs."""
-    found, required = Variables(), required_variables(code)
+    found = Variables()
+    read = set(re.findall(r"""["'](\w+)["']""", code)) - {"PATH", "HOME", "PYTHONPATH", "VIRTUAL_ENV"}
     for name, (recipe, source, value) in _declared(recipes, command).items():
         is_named = bool(re.search(rf"(?i)\b{re.escape(name)}\b", code))
         is_of_the_image = _OF_THE_IMAGE.fullmatch(f"{name}={value}") or (value == recipe.workdir and not is_named)
@@ -84,7 +86,7 @@ def for_sandbox(
             for url in (one for one in value.split() if "://" in one and not indexes.is_pypi(one)):
                 text = f"the index {indexes.shown(url)} is not used: workers use their own pip's"
                 found.findings.append(Finding.outside_container(Gain.ANY_PACKAGES, text, source, Kind.SETTING))
-        elif is_of_the_image and name not in required:
+        elif is_of_the_image and name not in read:
             continue
         elif "$" in value:
             found.findings.append(unset_secret(source, name))
@@ -148,11 +150,6 @@ def _unreachable(source: str, name: str, value: str, host: str) -> Finding:
     url = re.match(rf"http://{re.escape(host)}(?::(\d+))?", value) if "." not in host else None
     remedy = Remedy(container=Gain.LINKS, links=(f"{host}:{url[1] or 80}",)) if url else Remedy()
     return Finding(Kind.UNSETTLED, source, text, remedy, name)
-
-
-def required_variables(code: str) -> set[str]:
-    """Those that the code reads without a default."""
-    return set(re.findall(r"environ\[.(\w+).\]", code)) - {"PATH", "HOME"}
 
 
 def unset_secret(source: str, name: str) -> Finding:

@@ -59,7 +59,9 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
     launch = _launch(declared, marked)
     text = "\n".join(map(folder.text, modules))
     own = variables.for_sandbox(folder, declared.recipes, choice.command, text, launch.directory, options)
-    own.findings = [one for one in own.findings if not (choice.script and one.subject == "PORT")]  # workers set it
+    if choice.script:  # workers set it
+        own.defaults.pop("PORT", None)
+        own.findings = [one for one in own.findings if one.subject != "PORT"]
     of_compose = own.secrets | _secrets_of_compose(declared, launch, options)
     # The name's settings may change, so they hide a difference only where it is shown.
     in_env_file = re.findall(r"(?m)^\W*(?:export )?(\w+)\s*=", secrets)

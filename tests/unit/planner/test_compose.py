@@ -228,7 +228,8 @@ def test_what_the_image_sets_itself_is_no_difference():
     write({"Dockerfile": DOCKERFILE + "ENV PATH=/x:${PATH}\nWORKDIR $HOME/app"})
     built = RunConfig(env=["PATH=/x:/usr/bin"], working_dir="/home/me/app")
     start = ContainerStart(built, plan().build, ProjectOptions())
-    assert [one.subject for one in start.differences(())] == ["MODE"]
+    assert [one.subject for one in start.differences(())] == []
+    assert start.defaults == {"MODE": "fast"}
 
 
 @pytest.mark.parametrize(

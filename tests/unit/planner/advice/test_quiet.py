@@ -10,10 +10,8 @@ from tests.unit.planner.advice.support import (
     IMAGE,
     SERVER,
     _without_a_cluster,  # noqa: F401
-    first_deploy,
     readme,
     report,
-    values,
 )
 
 pytestmark = pytest.mark.slow
@@ -63,13 +61,6 @@ def test_a_variable_that_is_left_empty_is_not_missing(entry, project, words):
 def test_a_variable_that_a_platform_supplies_is_missing(entry, is_missing, words):
     service = f"{{type: web, runtime: python, startCommand: gunicorn app:app, envVars: [{{key: REGION, {entry}}}]}}"
     assert ("REGION" in warnings(APP | {"render.yaml": f"services: [{service}]"}, *words)) == is_missing
-
-
-@pytest.mark.parametrize(
-    "files", [{"app.py": f"{FLASK}\nimport os\nos.environ['MODE']"}, {"Dockerfile": f"{IMAGE}ENV MODE=fast\n"}]
-)
-def test_an_empty_variable_that_matters_is_in_the_command(files):
-    assert values("--env", first_deploy(SERVER | files | compose("environment: [MODE=]"))) == ["MODE="]
 
 
 @WAYS

@@ -83,7 +83,7 @@ def test_the_files_of_secrets_and_expected_rows_stay_behind(tmp_path):
     request = DeployRequest("app", tmp_path, project=options, expect=tmp_path / "rows.csv")
     assert list(dry_run(request, tmp_path).files) == ["Dockerfile"]
     write_files(tmp_path, {"model.toml": 'example = "rows.csv"'})
-    with pytest.raises(idunno.InvalidArgument, match="every user could read it"):
+    with pytest.raises(idunno.InvalidArgument, match="--expect"):
         dry_run(request, tmp_path)
 
 

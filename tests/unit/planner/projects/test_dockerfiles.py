@@ -268,7 +268,7 @@ def suggested(files: Files, path: str = ".", **options: Any) -> list[str]:
         APP | {"runtime.txt": "python-3.8.1"},
         APP | {"packages.txt": "ffmpeg"},
         APP | {"Dockerfile": f"{IMAGE}RUN python train.py"},
-        APP | {"Dockerfile": f"{IMAGE}ENV MODE=fast"},
+        APP | {"Dockerfile": f"{IMAGE}ENV MODELS=/opt/models"},
         APP | {"Dockerfile": f"{IMAGE}ENV A=b\nRUN apt-get install jq", "runtime.txt": "3.8"},
         APP | {"Procfile": "web: gunicorn -k gevent app:app"},
         APP | {"Procfile": "web: gunicorn --limit-request-line 0 app:app"},

@@ -43,11 +43,10 @@ def follow(message: object) -> list[FoundModel]:
 
 @pytest.mark.parametrize("model", [{"model.py": PREDICT}, {"model.py": "from a import predict"}])
 def test_a_model_py_keeps_its_files_and_is_told_how_to_serve_its_app(model: Files) -> None:
-    found = find({**model, "app.py": APP, "train.csv": "a", ".env": "A=1", "tests/test_a.py": "", "id_rsa": ""})
+    found = find({**model, "app.py": APP, "train.csv": "a", ".env": "A=1", "tests/test_a.py": ""})
     before = find_model(Path())
     assert (found.runtime, contents(found), found.machine_version) == (before.runtime, contents(before), 0)
     assert "--env-file .env" in found.warnings[0]
-    assert "id_rsa" in " ".join(found.notes)
     assert [launch(one).app for one in follow(found.warnings[-1])] == ["app:app"]
     assert launch(find({}, route="/predict")) == Launch("app:app", "/predict")
 

@@ -36,12 +36,11 @@ def test_both_withhold_the_same_credentials():
 
 
 @pytest.mark.parametrize(("module", "code"), [("app.py", FLASK), ("model.py", PREDICT)])
-def test_a_login_is_sent_only_if_it_is_named_and_either_is_said(module, code):
+def test_a_login_stays_even_if_it_is_named(module, code):
     code += "open('prod.env.local')"
     found = find({module: code, ".idunnoignore": "!a.env~", **dict.fromkeys(STORES, "")}, env={"NETRC": "_netrc"})
-    assert sent(found) == {module, "prod.env.local", "_netrc", "a.env~"}
-    said = " ".join([*found.warnings, *found.notes])
-    assert [name for name in STORES if name not in said] == ["a.env~"]
+    assert sent(found) == {module, "a.env~"}
+    assert [name for name in STORES if name not in found.left_out] == ["a.env~"]
 
 
 @pytest.mark.parametrize(

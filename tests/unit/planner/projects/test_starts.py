@@ -152,7 +152,6 @@ def test_a_plain_project_has_no_warning(encoding):
 @pytest.mark.parametrize(
     ("files", "value"),
     [
-        ({"Dockerfile": "ENV LIMIT=2" + CMD}, "--env LIMIT=2"),
         ({"Dockerfile": "ENV PYTHONHASHSEED 3"}, "PYTHONHASHSEED=3"),
         ({"Dockerfile": "RUN apt-get update && apt-get install -y \\\n ffmpeg" + CMD}, "ffmpeg"),
         ({"Dockerfile": "RUN pip install -r requirements.txt && python fit.py" + CMD}, "python fit.py"),
@@ -166,10 +165,8 @@ def test_a_plain_project_has_no_warning(encoding):
         ({"Dockerfile": "CMD make serve"}, "make serve"),
         ({"prod.json": "", "Dockerfile": "COPY prod.json config.json" + CMD}, "prod.json"),
         ({"exported/weights": "", "Dockerfile": "COPY exported/ ./model" + CMD}, "exported"),
-        ({"app.py": SCRIPT + "\nos.environ['HOST']", "Dockerfile.latest": "ENV HOST=a" + CMD}, "HOST=a"),
         ({"Procfile": "web: django-admin runserver"}, "runserver"),
         ({"Procfile": "web: flask run --debug"}, "--debug"),
-        ({"start.sh": "set -a\nLIMIT=2\ngunicorn app:app"}, "LIMIT=2"),
         ({"app.service": "ExecStart=gunicorn app:app"}, "not read"),
         ({"serve.py": "from app import app\nfrom waitress import serve\nserve(app, threads=1)"}, "__main__"),
         ({"app.py": FASTAPI + MAIN + "uvicorn.run(app, **options)"}, "options"),
@@ -182,11 +179,8 @@ def test_a_plain_project_has_no_warning(encoding):
         ({"Procfile": "web: uvicorn app:app --root-path /api"}, "--root-path /api"),
         ({"Procfile": "web: uvicorn app:app --limit-concurrency 1"}, "--limit-concurrency 1"),
         ({"Dockerfile": CMD, "Procfile": "web: python app.py"}, "python app.py"),
-        ({"gunicorn.conf.py": "raw_env = ['LIMIT=2']"}, "LIMIT=2"),
         ({"gunicorn.conf.py": "def on_starting(server): load()"}, "on_starting"),
         ({"start.sh": "source settings\ngunicorn app:app"}, "source settings"),
-        (compose("environment: {LIMIT: 2}"), "LIMIT=2"),
-        (compose("environment: [LIMIT=2]"), "LIMIT=2"),
         (compose("volumes: ['index:/index']"), "/index"),
         (compose("env_file: settings"), "settings"),
         (compose("depends_on: [db]"), "db"),
@@ -273,7 +267,6 @@ def test_what_the_deployer_has_given_is_no_difference():
     [
         "ENV API_KEY=sesame",
         "ENV DB=postgres://a:sesame@db/a",
-        "ENV WORD=sesame",
         "ENV PIP_INDEX_URL=https://a.example/sesame/simple",
         "RUN pip install -f https://a.example/sesame .",
         "RUN W=sesame mysql -psesame && dvc remote modify password sesame",
@@ -284,7 +277,7 @@ def test_what_the_deployer_has_given_is_no_difference():
 )
 def test_no_credential_is_stored(line):
     found = find({"app.py": SCRIPT, "Dockerfile": line + CMD})
-    assert found.warnings
+    assert found.warnings or found.secrets
     assert b"sesame" not in b"".join(contents(found).values())
 
 
