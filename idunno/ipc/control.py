@@ -75,9 +75,10 @@ class Load(msgspec.Struct, frozen=True, tag="load"):
     volume_paths: tuple[str, ...] = ()
     discarded: str = ""  # as in VolumeMount
     offline: dict[str, str] = {}  # the default variables of a version with fetched files
-    model: str = "NAME"  # these three are as in link_advice.Caller
+    model: str = "NAME"  # these four are as in link_advice.Caller
     keyless_ports: tuple[int, ...] = ()
     likely_target: str = ""
+    served_at: tuple[str, ...] = ()
     timeouts: TimeoutSettings = NO_TIMEOUTS
     is_checked: bool = False  # the version serves only if it gives its deployer's expected outputs
 

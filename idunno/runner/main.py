@@ -266,7 +266,7 @@ class ModelRunner:
         asked_s, ENDING.folder = timeouts.load_clock_s(), request.folder
         timeouts.settings, timeouts.model = request.timeouts, request.model
         link_advice.current = link_advice.Caller(
-            request.model, request.keyless_ports, request.secret_values, request.likely_target
+            request.model, request.keyless_ports, request.secret_values, request.likely_target, request.served_at
         )
         variables = _container_variables(request)
         if variables is None and request.volume:

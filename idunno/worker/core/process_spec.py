@@ -37,6 +37,7 @@ class ProcessSettings:
     health: str = ""  # as in ModelConfig
     volumes: tuple[str, ...] = ()  # the same
     hosts: tuple[str, ...] = field(default=(), compare=False)  # the same; a change replaces no process
+    served_at: tuple[str, ...] = field(default=(), compare=False)  # as in link_advice.Caller
     timeouts: TimeoutSettings = NO_TIMEOUTS
     links: tuple[Link, ...] = ()  # only a container has any
     caches: Caches | None = None  # likewise

@@ -216,6 +216,7 @@ def _with_settings(request: Load, settings: ProcessSettings, model: str) -> Load
         name_secrets=dict(settings.name_secrets),
         variables=dict(settings.variables),
         ceded=settings.ceded,
+        served_at=settings.served_at,
         health=settings.health,
         timeouts=settings.timeouts,
         hosts=settings.hosts,

@@ -106,9 +106,16 @@ class ClusterSettings(SettingsSource):
             health=config.health if version.runtime == WEB else "",
             volumes=config.volumes if has_code else (),
             hosts=config.hosts,
+            served_at=self._served_at(version.model) if version.runtime == WEB else (),
             links=tuple(sorted(links_in(config.links))) if version.needs.container else (),
             caches=caches_of(self._node.machine, version),
         )
+
+    def _served_at(self, model: str) -> tuple[str, ...]:
+        """The host names of the addresses that a deploy prints."""
+        domain = self._node.machine.domain.active
+        own = (domain.host_of(model),) if domain else (f"{model.lower()}.localhost", "127.0.0.1")
+        return tuple(filter(None, dict.fromkeys((*self._node.machine.configs.of(model).hosts, *own))))
 
     def _likely_target(self, version: ModelRecord) -> str:
         """The only other web app, unless a link to it would replace one that is in use."""
