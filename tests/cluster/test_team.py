@@ -72,25 +72,28 @@ def test_a_hotfix_says_that_it_takes_the_model_or_leaves_it_to_its_owner(team):
     assert (status, "alice" in screen, team.admin.model("churn").version) == (1, True, 1)
     assert team.admin.deploy("churn", "example:echo", keep_owner=True).owner == "alice"
     notes = []
-    assert team.admin.deploy("churn", "example:echo", told=notes.append).owner != "alice"
+    assert team.admin.deploy("churn", "example:echo", told=notes.append, yes=True).owner != "alice"
     assert any("alice" in note for note in notes)
     assert team.admin.rollback("churn").owner == "alice"
 
 
 def repository(cluster, model, action, **parameters):
-    """As the node's own user, who is an admin. Returns the response's note."""
+    """As the node's own user, who is an admin."""
     url = f"http://{cluster.admin.members()[0].http.removeprefix('http://')}/v2/repository/models/{model}/{action}"
     with urllib.request.urlopen(url, json.dumps({"parameters": parameters}).encode(), timeout=60) as response:
-        return response.headers.get("idunno-note", "")
+        assert response.status == 200
 
 
-def test_an_upload_over_http_says_that_it_takes_the_model(team):
+def test_an_upload_over_http_does_not_take_the_model(team):
     team.alice.deploy("flowers", "example:iris")
     files = {
         "config": "{}",
         "file:1/model.onnx": base64.b64encode(example_or_path("example:iris").read_bytes()).decode(),
     }
-    assert "alice" in repository(team, "flowers", "load", **files)
+    with pytest.raises(urllib.error.HTTPError) as refused:
+        repository(team, "flowers", "load", **files)
+    with refused.value as response:
+        assert (response.code, team.admin.model("flowers").owner) == (409, "alice")
 
 
 def test_an_application_needs_attention_while_its_model_is_unloaded(team):
@@ -135,7 +138,7 @@ def test_names_stay_taken_after_a_repeated_revoke_and_after_a_restore(team, tmp_
     log_in(team, "carol").close()
     changes = [team.admin.revoke_user("carol") for _ in range(2)]
     assert [one.changed for one in changes] == [True, False]
-    team.admin.snapshot(tmp_path / "backup", with_files=True)
+    team.admin.snapshot(tmp_path / "backup")
     with Cluster(1) as new:
         new.down()
         restored = new.json("restore", str(tmp_path / "backup"))

@@ -209,7 +209,7 @@ def test_mlbuffet_2_keeps_the_versions_of_a_tag(cluster, tmp_path) -> None:
     key = f"-H 'Authorization: Bearer {cluster.json('token', 'new', '--http', 'eva')['token']}'"
     assert refused(curl(f"-H 'Via: proxy' {tag}"))[0] == 401
     assert until(lambda: (status := curl(f"-X DELETE {key} {tag}")[0]) != 401 and status, "the key") == 403
-    assert fetch(f"-H 'Via: proxy' {key} {tag}") == iris  # as with `idunno get`
+    assert curl(f"-H 'Via: proxy' {key} {tag}")[0] == 403  # as with `idunno get`
     assert refused(curl(f"-X DELETE {tag}:2"))[0] == 501
     assert curl(f"-X DELETE -D headers {tag}", tmp_path) == envelope("Tag my-tag removed successfully")
     assert "idunno-note: deleted from my-tag: versions 1, 2" in (tmp_path / "headers").read_text()

@@ -226,7 +226,7 @@ class _Call:
         if not self._files:
             raise Refused("send the model as a form, with each file in a field that has its path")
         workers, api = max(1, self._get("num_replicas", int)), self._get("api", str)
-        async with folder_of(self._files) as folder, noting_new_owner(self._request, self._cluster, model):
+        async with folder_of(self._files) as folder:
             is_file = self._get("is_file", bool)
             path = folder / next(iter(self._files)) if is_file else folder
             info = await self._cluster.deploy(model, path, workers=workers, api=api)

@@ -1,4 +1,4 @@
-"""Tells an admin who deploys or rolls back over HTTP that the model has changed its owner."""
+"""Tells an admin who rolls back over HTTP that the model has changed its owner."""
 
 from __future__ import annotations
 

@@ -30,7 +30,6 @@ from idunno.gateway.inference.core.request import Body, Outputs
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common import metrics
 from idunno.gateway.protocols.common.notes import set_note
-from idunno.gateway.protocols.common.owners import noting_new_owner
 from idunno.gateway.protocols.common.predictions import POLL_S, HttpPrediction, check_ready, wait_for_signature
 from idunno.gateway.protocols.mlbuffet import downloads
 from idunno.runtimes.onnx.files import first_shape
@@ -197,7 +196,7 @@ class Inferrer:
         file = uploaded_model(request)
         check_extension(name, EXTENSIONS)
         async with self._clients.cluster(request) as cluster:
-            await self._deploy(request, cluster, name, name, file.content)
+            await self._deploy(cluster, name, name, file.content)
         respond(request, status=201)
 
     async def describe(self, request: Request, name: str) -> None:
@@ -216,14 +215,14 @@ class Inferrer:
         data = {file_name(dataset): dataset.content}
         await self._train(request, name, (file_name(script), script.content), requirements.content, data)
 
-    async def _deploy(self, request: Request, cluster: Cluster, model: str, name: str, content: bytes) -> None:
+    async def _deploy(self, cluster: Cluster, model: str, name: str, content: bytes) -> None:
         """`name`: of the file."""
         check_label("model", model)
         files, is_onnx = {name: content}, name.lower().endswith(ONNX)
         shape = await asyncio.to_thread(first_shape, memoryview(content)) if is_onnx else []
         if len(shape) == 4 and ({shape[1], shape[3]} & {1, 3} or not any(shape[1:])):
             files[f"{PurePosixPath(name).stem}.toml"] = UNSCALED_PIXELS
-        async with folder_of(files) as folder, noting_new_owner(request, cluster, model):
+        async with folder_of(files) as folder:
             info = await cluster.deploy(model, folder / name)
         await self._wait_for_route(model, info.version)
 

@@ -97,7 +97,7 @@ class Tags(Inferrer):
         except (UnicodeDecodeError, InvalidArgument) as error:
             raise Refused(f"model_description cannot be stored: {error}") from None
         async with self._clients.cluster(request) as cluster:
-            await self._deploy(request, cluster, name, file_name(file), file.content)
+            await self._deploy(cluster, name, file_name(file), file.content)
             await describe(cluster, name, summary)
         respond(request, f"File {file_name(file)} saved with the tag {name}", status=201)
 

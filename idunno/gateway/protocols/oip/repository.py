@@ -11,7 +11,6 @@ from idunno.base.errors import DeadlineExceeded, ModelFailed
 from idunno.gateway.access.clients import UserClients, folder_of
 from idunno.gateway.http.request import Request
 from idunno.gateway.http.router import HttpRoute
-from idunno.gateway.protocols.common.owners import noting_new_owner
 from idunno.gateway.protocols.oip.core.load_files import load_files
 from idunno.scheduler.api.applications import SPREAD_NEWS
 from idunno.scheduler.api.calls import GET_MODEL, LOAD, GetModel, LoadModel
@@ -45,11 +44,7 @@ class Repository:
 
     async def _deploy(self, request: Request, model: str, files: Mapping[str, bytes]) -> None:
         """Deploy one file as it is, or several as a folder, and wait until the model serves."""
-        async with (
-            self._clients.cluster(request) as cluster,
-            folder_of(files) as folder,
-            noting_new_owner(request, cluster, model),
-        ):
+        async with self._clients.cluster(request) as cluster, folder_of(files) as folder:
             await cluster.deploy(model, folder / next(iter(files)) if len(files) == 1 else folder)
 
     async def _set(self, request: Request, model: str, *, loaded: bool) -> None:

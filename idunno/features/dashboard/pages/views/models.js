@@ -63,7 +63,7 @@ const Details = part((redraw, signal) => {
       ${m.problems.length > 0 && html`<ul class="issues">${m.problems.map(problem => Issue(problem, now))}</ul>`}
       <p class="why ${m.state}" hidden=${isFailing(m) && !m.why}>${withCode(/^[a-z]+ /.test(why) ? why[0].toUpperCase() + why.slice(1) : why)}.</p>
       ${m.sleep_after_s > 0 && !m.stopped && html`<p class="why sleep">${withCode(sleepOf(m))}</p>`}
-      ${isApp ? Running({ m, now, you, incident }) : incident}
+      ${isApp ? Running({ m, now, you, owns, incident }) : incident}
       ${about?.error && html`<p class="bad">✕ ${about.error}</p>`}
       <div class="parts"><div>${list(m.state === 'deployed' && about?.inputs && takesRows ? [about] : [], a => a.form, a => a.chat ? Chat({ model: m.model }) : Try({ model: m.model, inputs: a.inputs, schema: a.schema, samples: a.samples, images: a.pictures, takesAudio: a.audio, labels: a.labels, contributions: a.contributions }))}</div>
       <div>${about?.accuracy?.task && Accuracy(about.accuracy)}
@@ -73,7 +73,7 @@ const Details = part((redraw, signal) => {
         ${about?.source && html`<dt>Source</dt><dd>${about.source.replace(/(@[0-9a-f]{8})[0-9a-f]{32}$/, '$1')}</dd>`}
         <dt>Kind, weight</dt><dd>${m.runtime}, ${m.weight}</dd><dt>Served</dt><dd>${many(m.queries_done, 'row')}${m.batch_size > 0 && `, ${count(m.batch_size)} per task`}</dd></dl>
       <h3>Versions</h3><ul class="versions">${m.versions.slice(0, 6).map(v => html`<li><b>${v.version}</b> ${State(v.state, v.state === 'deployed' ? 'serving' : v.state)} <span class="quiet">${span(now - v.created)} ago${v.deployer && `, by ${v.deployer}`}</span></li>`)}</ul></div></div>
-      ${!isApp && Running({ m, now, you })}</aside>`
+      ${!isApp && Running({ m, now, you, owns })}</aside>`
   }
 })
 

@@ -91,16 +91,17 @@ function Settings({ model, version, settings }) {
 // `incident` is shown between the charts and the tables.
 export const Running = part((redraw, signal) => {
   const pageAt = polled(redraw, signal), settingsAt = polled(redraw, signal)
-  return ({ m, now, you, incident }) => {
+  return ({ m, now, you, owns, incident }) => {
     const path = `/api/models/${encodeURIComponent(m.model)}`, isApp = m.runtime === 'web'
+    const Closed = what => you.name ? html`<p class="note">Only its owners and admins see its ${what}.</p>` : SignInFor(what)
     const { data: page, error } = pageAt(`${path}/page`, Math.floor(now / 3))
-    const settings = you.name && settingsAt(`${path}/settings`, `${m.version} ${Math.floor(now / 10)}`)
+    const settings = owns && settingsAt(`${path}/settings`, `${m.version} ${Math.floor(now / 10)}`)
     return html`<div class="operation">${isApp && Addresses(m, page?.urls)}
       ${page && Traffic({ page })}${Failure(error)}
       ${page?.lacks.length > 0 && html`<p class="note warn lacks">Without the traffic and processes of ${page.lacks.length > 5 ? many(page.lacks.length, 'machine') : page.lacks.join(', ')} (no response, or an earlier release).</p>`}
       ${incident}
-      <div class="tables">${isApp && html`<section class="routes"><h3>Routes</h3>${you.name ? page && Routes(page) : SignInFor('routes')}</section>`}
+      <div class="tables">${isApp && html`<section class="routes"><h3>Routes</h3>${owns ? page && Routes(page) : Closed('routes')}</section>`}
         <section class="processes"><h3>Processes</h3>${page && Processes(page)}</section>
-        <section class="settings"><h3>Settings</h3>${settings ? html`${settings.data && Settings(settings.data)}${Failure(settings.error)}` : SignInFor('settings')}</section></div></div>`
+        <section class="settings"><h3>Settings</h3>${settings ? html`${settings.data && Settings(settings.data)}${Failure(settings.error)}` : Closed('settings')}</section></div></div>`
   }
 })
