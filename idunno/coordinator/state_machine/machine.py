@@ -119,6 +119,7 @@ class ClusterStateMachine(MachineState):
             self._check_cluster_version(since)
             changes = audit_rules.changes_of(self, command, caller.actor)
             result = _APPLY[kind](self, command, caller)
+            config_changes.settle_deploys(self)
             if changes:
                 audit_rules.record(self, command, caller.actor, changes, result)
             if freed := self.references.freed():
