@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 import re
 import shlex
@@ -38,8 +37,6 @@ from idunno.models.requirements.stored import StoredRequirements
 from idunno.planner.runs.options import ProjectOptions, recorded_options
 from idunno.scheduler.api.applications import StoredModel
 
-USUAL_APIS: Final = ("", "predict")
-"""A version that records no options was deployed with `--api` only if it has another."""
 _IMAGE_OPTION: Final = re.compile(rb'image = "([\w-]+)"\n')
 """`--option image=` is stored as the first line of model.toml."""
 
@@ -187,7 +184,7 @@ async def _with_source_options(
 ) -> DeployRequest:
     """For a model, and for an app that is uploaded or downloaded."""
     entry, given = entry_in(content), request.project
-    recorded = entry.given or await _inferred(client, serving, content)
+    recorded = entry.given or await _inferred(client, serving, entry)
     web = recorded.web if ":" in recorded.web else ""
     old = ProjectOptions(web=web, route=entry.launch.route, relax=recorded.relax, python=recorded.python)
     project = _filled(given, old if given.path else ProjectOptions(python=recorded.python))
@@ -204,12 +201,11 @@ async def _with_source_options(
     return replace(request, api=request.api or recorded.api, choices=choices, project=project)
 
 
-async def _inferred(client: Base, serving: StoredModel, content: bytes) -> GivenOptions:
+async def _inferred(client: Base, serving: StoredModel, entry: Entry) -> GivenOptions:
     """The options of a model that records none, as far as its files show them."""
-    api = json.loads(content).get("api", "")
     python = StoredRequirements(await stored_bytes(client, serving, requirements.NAME)).python
     is_given = len(python.allowed) == 1 and python == PythonChoice.given(python.allowed[0])
-    return GivenOptions(api="" if api in USUAL_APIS else api, python=python.allowed[0] if is_given else "")
+    return GivenOptions(api=entry.given_api, python=python.allowed[0] if is_given else "")
 
 
 async def _recorded_choices(client: Base, serving: StoredModel, content: bytes, path: object) -> Choices:

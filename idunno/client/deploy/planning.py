@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -14,7 +13,6 @@ from idunno.client.connection.base import Base
 from idunno.client.deploy.checking import Checked
 from idunno.client.deploy.env_files import check_hides_env_files
 from idunno.client.deploy.finding import Source
-from idunno.client.deploy.keeping import USUAL_APIS
 from idunno.client.deploy.request import DeployRequest
 from idunno.client.serving.stored import serving_version, with_given
 from idunno.client.sources import models as sources
@@ -120,15 +118,11 @@ def _given_options(source: Source, api: str) -> GivenOptions | None:
         has_foreign_code=options.has_foreign_code,
         api=api,
     )
-    if not is_app and given == GivenOptions() and _api_of(source.found) in USUAL_APIS:
+    content = next((file.content for file in source.found.files if file.name == ENTRY), b"")
+    if not is_app and given == GivenOptions() and not entry_in(content or b"{}").given_api:
         return None
     # `apply` of release 0.6.0 takes a record for a change of the files.
     return None if source.is_declared and given == GivenOptions() else given
-
-
-def _api_of(found: FoundModel) -> str:
-    content = next((file.content for file in found.files if file.name == ENTRY), b"")
-    return str(json.loads(content or b"{}").get("api", ""))
 
 
 def _stored_findings(source: Source, start: Start, given: GivenOptions | None) -> list[Finding]:

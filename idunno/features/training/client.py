@@ -18,6 +18,7 @@ from idunno.base.errors import (
     InvalidArgument,
     ModelFailed,
     NotFound,
+    PermissionDenied,
 )
 from idunno.base.ids import begun_by, check_label
 from idunno.base.text import some_of
@@ -79,6 +80,7 @@ class Trainings(Base):
 
         >>> await cluster.train("iris", "train.py", requirements="needs.txt", data="iris.csv")
         """
+        from idunno.features.config.client.lasting import keep_for_name
         from idunno.models.kinds import FoundModel
         from idunno.models.requirements.python_choice import CHOICE_SINCE
 
@@ -94,6 +96,9 @@ class Trainings(Base):
         await config_for_deploy(self, model)  # a stopped name is refused before the upload
         await _check_no_app(self, model)
         await confirm_taking(self, model, yes=yes or keep_owner)
+        await keep_for_name(self, model)
+        if (await config_for_deploy(self, model)).has_access:  # the scheduler would refuse it only after the training
+            raise PermissionDenied(f"{model} has links, secrets or ports, which no training gets: use `idunno deploy`")
         training = PREFIX + new_request()
         files = await put_model(self, model, training, FoundModel("", given), deadline, sent)
         try:

@@ -75,6 +75,14 @@ class Entry(msgspec.Struct):
     entry: str = ""  # the file of its app or model; "" in a container
     launch: Launch = msgspec.field(default_factory=Launch)
     given: GivenOptions | None = None  # None: they are not recorded, as before release 0.7.0
+    api: str = ""  # its entry point, whether that was given or not
+
+    @property
+    def given_api(self) -> str:
+        """Without a record of its options, only an unusual entry point counts as given."""
+        if self.given is not None:
+            return self.given.api
+        return "" if self.api == "predict" else self.api
 
 
 def launch_in(entry: bytes) -> Launch:

@@ -27,7 +27,7 @@ KIND: Final = "kind"
 def main() -> None:
     model, work, given = sys.argv[1], Path(sys.argv[2]), Path(sys.argv[3])
     try:
-        found = written_model(model, work, given)
+        found = written_model(model, work, given, *sys.argv[5:7])
         if found.conversion is not None:
             raise InvalidArgument(
                 f"{model} is served only after {found.conversion.why}, which a training cannot do: have the script "
@@ -45,9 +45,9 @@ def main() -> None:
         sys.exit(f"ERROR: {str(error).replace(f'{work}/', '')}")
 
 
-def written_model(model: str, work: Path, given: Path) -> FoundModel:
+def written_model(model: str, work: Path, given: Path, serving_kind: str = "", api: str = "") -> FoundModel:
     """The file or folder that the script wrote below `work` and named after the model, with or
-    without a suffix. Raises InvalidArgument."""
+    without a suffix. It gets `api` if it is of the serving kind. Raises InvalidArgument."""
     written = [path for path in sorted(work.rglob("*")) if _is_written(path, given / path.relative_to(work))]
     found: dict[Path, FoundModel] = {}
     refusals = []
@@ -66,7 +66,7 @@ def written_model(model: str, work: Path, given: Path) -> FoundModel:
             used = {file.path for file in one.files if file.path}
             others = {path.name: path for path in written if path.is_file() and path not in used}
             refuse_steps(best[0].name, used, others, "have the script write no other")
-        return one
+        return find_model(best[0], api) if api and one.runtime == serving_kind else one
     if best:
         raise InvalidArgument(
             f"{listed([str(path.relative_to(work)) for path in best])} could each be the model: write only one"

@@ -13,7 +13,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from idunno.base.errors import Exhausted, ModelFailed
+from idunno.base.errors import Exhausted, ModelFailed, NotFound
 from idunno.base.os_errors import reason
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.features.training.service import starvation
@@ -22,6 +22,8 @@ from idunno.features.training.service.records import Training
 from idunno.ipc.control import MODEL_NICE
 from idunno.ipc.spawn import ending
 from idunno.models import kinds, requirements
+from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.launch import entry_in
 from idunno.node.system.context import NodeContext
 from idunno.sandbox.host.environment import Environment
 from idunno.sandbox.host.one_shot import finished
@@ -49,12 +51,13 @@ class Attempts:
     async def train(self, training: Training, output: OutputBuffer) -> tuple[str, list[FileVersion]]:
         """Returns the kind and the stored files of the model. Raises ModelFailed or InvalidArgument
         for what another attempt would not fix, and other IdunnoErrors."""
+        kept = await self._kept_api(training.model)
         async with (
             self._ran(training, output) as (sandbox, environment),
             finished(
                 self._sandboxes,
                 "idunno.features.training.runner.find_model",
-                [training.model, f"{sandbox.own}/work", sandbox.given, training.script],
+                [training.model, f"{sandbox.own}/work", sandbox.given, training.script, *kept],
                 failure=f"{training.script} left no model",
                 read=[sandbox.own, sandbox.given],
             ) as own,
@@ -64,6 +67,17 @@ class Attempts:
             # A model from a repository is served by an engine, not by the packages that trained it.
             is_shared = environment and runs_code(kind) and kinds.kind(kind).select is None
             return kind, await self._store(own, training, packages if is_shared else [])
+
+    async def _kept_api(self, model: str) -> tuple[str, str]:
+        """The serving version's kind and `--api`, which a trained model of that kind keeps."""
+        if (serving := self._node.machine.registry.find(model)) is None:
+            return "", ""
+        for file in serving.files:
+            if file.path == ENTRY:
+                with suppress(NotFound):  # the training replaces files that are lost
+                    content, _ = await stored_files.read(self._node.files, file.name)
+                    return serving.runtime, entry_in(content).given_api
+        return "", ""
 
     async def convert(self, training: Training, output: OutputBuffer) -> list[FileVersion]:
         """Returns the stored files that the function has made. Raises as `train` does."""

@@ -47,7 +47,7 @@ SERVING = {  # its kind, its ENTRY, and the source of the redeploy
     "app": ("web", {"entry": "app.py", "launch": {"route": "/p"}, "given": {"web": "app:app"}}, "."),
     "download": ("web", {"launch": {"route": "/p"}}, "s3://bucket/app"),
     "container": ("web", container(FLAGS), "."),
-    "dockerfile": ("web", container(BUILD_FLAGS), "built"),
+    "dockerfile": ("web", container(BUILD_FLAGS), "."),
 }
 KEPT = [  # an option, a serving version with it, where the request has it, and its value
     ("api", "model", "api", "score"),
@@ -85,10 +85,12 @@ KEPT = [  # an option, a serving version with it, where the request has it, and 
 @pytest.fixture
 def redeploy(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    write_files(tmp_path, {"app.py": APP, "model.py": "", "needs.txt": "", "built/Dockerfile": "FROM python"})
+    write_files(tmp_path, {"app.py": APP, "model.py": "", "needs.txt": ""})
 
     async def kept(case, **given):
         runtime, entry, path = SERVING[case]
+        if case == "dockerfile":
+            write_files(tmp_path, {"Dockerfile": "FROM python"})
         in_container = "container" in entry.get("launch", {})
         needs = Needs(("big",), "gpu", "", 1, 10**9)
         settings = ModelSettings("m", 1, workers=2, batch_size=8, weight=2.0, workers_min=1, workers_max=3)
@@ -99,7 +101,9 @@ def redeploy(tmp_path, monkeypatch):
         monkeypatch.setattr(keeping, "serving_version", AsyncMock(return_value=serving))
         monkeypatch.setattr(keeping, "config_of", AsyncMock(return_value=ModelConfig()))
         monkeypatch.setattr(keeping, "choose_container", AsyncMock(return_value=in_container))
-        return await keeping.keep_options(None, DeployRequest("m", path, **given))
+        return await keeping.keep_options(
+            None, DeployRequest("m", path, **{"project": ProjectOptions(inherited=needs), **given})
+        )
 
     return kept
 

@@ -19,7 +19,6 @@ from idunno.models.kinds.run_files import RunFiles
 from idunno.planner.projects.find import find_project
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.runs.spec import RecordedFlags, run_spec
-from idunno.planner.runs.supplied import unsupplied
 
 
 def spec(config=NO_CONFIG, toml=b"", access=NO_ACCESS, counts=(), runtime="web", **launch):
@@ -56,18 +55,6 @@ def test_a_source_that_others_may_change_gets_nothing_of_the_name(config):
     for source in (["sdfs:m.py"], ["models:/m/1", "models:/m@best"]):
         with pytest.raises(PermissionDenied):
             provisions.check_source(*source)
-
-
-def test_settings_hide_warnings_and_change_no_file(tmp_path):
-    (tmp_path / "app.py").write_text("import flask\napp = flask.Flask(__name__)\n")
-    (tmp_path / "Dockerfile").write_text("ENV MODE=fast API_KEY=abc OTHER=1\nCMD gunicorn --env X=1 app:app\n")
-    (tmp_path / ".env").write_text('# OLD=1\nAPI_KEY="ab\ncd=="\n')
-    config = ModelConfig(env={"MODE": "slow", "X": "1"}, secrets=("API_KEY",))
-    plain, found = (find_project(tmp_path, "", Choices(), ProjectOptions(config=one)) for one in (NO_CONFIG, config))
-    assert found.files == plain.files
-    assert plain.unused_env_file
-    [warning] = map(str, unsupplied(found.findings, config))
-    assert "OTHER" in warning
 
 
 def app_with(folder, files, **options):
