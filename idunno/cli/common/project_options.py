@@ -128,7 +128,7 @@ project_options: Final = together(
         "--env",
         callback=key_values,
         metavar="NAME=VALUE",
-        help="An environment variable, which every user can read. May be repeated.",
+        help="An environment variable. May be repeated.",
     ),
     click.option("--env-file", type=LOCAL, metavar="FILE", help="Set the variables of this .env file, as secrets."),
     repeated(

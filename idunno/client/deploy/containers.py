@@ -41,7 +41,8 @@ from idunno.models.kinds.upstream import ENGINES_SINCE, engine_of
 from idunno.planner.builds.build import Build
 from idunno.planner.builds.plans import ContainerPlan, plan_container
 from idunno.planner.builds.versions import container_version, recorded_flags
-from idunno.planner.projects.sending import CREDENTIALS, summary
+from idunno.planner.projects.private_files import CREDENTIALS
+from idunno.planner.projects.sending import summary
 from idunno.planner.projects.survey import in_this_survey
 from idunno.scheduler.api.applications import StoredModel
 

@@ -1,4 +1,4 @@
-"""Refuses a version that would publish an env file. Only `deploy --env-file` leaves one out."""
+"""Refuses a version whose files would have the values of its secrets in clear text."""
 
 from __future__ import annotations
 
@@ -14,21 +14,9 @@ from idunno.models.kinds import FoundModel
 from idunno.models.kinds.ignore_file import IGNORE, IgnoreFile
 from idunno.planner.runs.env_files import read_env_file
 from idunno.planner.runs.supplied import names_in
-from idunno.scheduler.api.applications import StoredModel
 
 SEARCHED_BYTES_MAX: Final = 64 * 1024
 _CODE_OR_TEMPLATE: Final = re.compile(r"(?i)\.(py|toml|dist|tpl|tmpl)$|example|sample|template")
-
-
-def check_hides_env_files(found: FoundModel, serving: StoredModel | None, config: ModelConfig) -> None:
-    """Raises InvalidArgument for the file of a forgotten flag, or of a `config --env-file`."""
-    published = {file.path for file in serving.files} if serving is not None else set()
-    check_hides_secrets(found, published, config)
-    exposed = sorted(file.name for file in found.local if file.name.endswith(".env") and file.name not in published)
-    if exposed and serving is not None and serving.access.env_file:
-        raise InvalidArgument(
-            f"every user could read {some_of(exposed)}: add `--env-file FILE`, or name it in {IGNORE}"
-        )
 
 
 def check_hides_secrets(found: FoundModel, published: Set[str], config: ModelConfig) -> None:
@@ -38,7 +26,7 @@ def check_hides_secrets(found: FoundModel, published: Set[str], config: ModelCon
             continue
         if secrets := secrets_set_by(file.name, file.path, config):
             raise InvalidArgument(
-                f"every user could read {file.name}, which sets the secret {some_of(secrets)}: "
+                f"{file.name} sets the secret {some_of(secrets)}, and would be stored unencrypted: "
                 f"name it in {IGNORE}, or write `!{file.name}` there to send it"
             )
 

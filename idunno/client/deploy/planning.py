@@ -11,7 +11,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.client import compat
 from idunno.client.connection.base import Base
 from idunno.client.deploy.checking import Checked
-from idunno.client.deploy.env_files import check_hides_env_files
+from idunno.client.deploy.env_files import check_hides_secrets
 from idunno.client.deploy.finding import Source
 from idunno.client.deploy.request import DeployRequest
 from idunno.client.serving.stored import serving_version, with_given
@@ -79,7 +79,8 @@ async def plan_version(client: Base, request: DeployRequest, checked: Checked, s
     serving = await serving_version(client, request.model)
     if serving is not None:
         await asyncio.to_thread(check_keeps_kind, serving.runtime, found, source.project)
-    await asyncio.to_thread(check_hides_env_files, found, serving, spec.config)
+    stored = {file.path for file in serving.files} if serving is not None else set()
+    await asyncio.to_thread(check_hides_secrets, found, stored, spec.config)
     choice = await replicas.choice_in_cluster(client, spec, is_declared=source.is_declared)
     if serving is not None and serving.runtime == WEB and spec.runtime != WEB:
         warning = (

@@ -11,7 +11,7 @@
 #         that a transfer revives the version, until the user's name is released.
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from typing import Final
 
 from msgspec.structs import replace
@@ -29,6 +29,7 @@ from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.secrets import CLUSTER, SecretRecord, holder_of, name_holder
 from idunno.models.hosted.access import Access, port_list
+from idunno.models.hosted.config import NO_CONFIG
 from idunno.wire.calls import Actor, Role
 
 SECRETS_MAX: Final = 200
@@ -177,7 +178,7 @@ def _denial(machine: MachineState, record: ModelRecord) -> str:
         return f"{user} has changed its variables or ports since {deployer_of(record)} deployed it: deploy it again"
     if machine.configs.of(record.model).has_access and (why := why_no_access(record)):
         return f"it cannot have its name's secrets or ports, since {why}"
-    return lacking_settings(machine, record.model, record.owner)
+    return lacking_settings(machine, record.model, record.owner, (record.settings or NO_CONFIG).secrets)
 
 
 def _own_denial(machine: MachineState, record: ModelRecord) -> str:
@@ -190,12 +191,14 @@ def _own_denial(machine: MachineState, record: ModelRecord) -> str:
     return lacking(machine, deployer, record.access) if is_user(machine, deployer) else REVOKED
 
 
-def lacking_settings(machine: MachineState, model: str, owner: str) -> str:
-    """Why a version of this owner may not have the name's secrets and ports; "" if it may."""
+def lacking_settings(machine: MachineState, model: str, owner: str, replaced: Container[str] = ()) -> str:
+    """Why a version of this owner may not have the name's secrets and ports; "" if it may.
+    `replaced`: the secrets that its deploy sets."""
     config = machine.configs.of(model)
     if not config.has_access:
         return ""
-    return _lacking_copies(machine, model, owner, name_holder(model), Access(config.secrets, config.network))
+    secrets = tuple(name for name in config.secrets if name not in replaced)
+    return _lacking_copies(machine, model, owner, name_holder(model), Access(secrets, config.network))
 
 
 def _lacking_copies(machine: MachineState, model: str, owner: str, holder: str, access: Access) -> str:
@@ -237,6 +240,9 @@ def _remove_secret(machine: MachineState, command: RemoveSecret, caller: Caller)
         if machine.secrets.find(caller.actor.name, command.name) is None:
             raise NotFound(f"{caller.actor.name} has no secret {command.name}; see `idunno secret ls`")
         machine.secrets.remove(caller.actor.name, command.name)
+        for model in followers(machine, caller.actor.name, command.name):
+            machine.secrets.remove(name_holder(model), command.name)
+            enforce_on(machine, machine.registry.versions(model))
         enforce(machine, caller.actor.name)
         return Done()
 

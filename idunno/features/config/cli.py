@@ -56,7 +56,7 @@ class _Changes(TypedDict, total=False):
     "--env",
     callback=project_options.key_values,
     metavar="NAME=VALUE",
-    help="An environment variable, which every user can read. May be repeated.",
+    help="An environment variable. May be repeated.",
 )
 @repeated(
     "--secret",

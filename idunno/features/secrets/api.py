@@ -19,7 +19,7 @@ class SecretInfo(msgspec.Struct, AsDataclass, frozen=True):
     name: str
     updated: str  # ISO 8601, in UTC
     models: list[str] = []  # those that get each new value
-    copies: list[str] = []  # the models that have their own copy, which stays if it is removed
+    copies: list[str] = []  # the models that have their own copy, which only `config` changes
 
 
 class SecretList(msgspec.Struct, frozen=True):

@@ -42,7 +42,7 @@ class Launch(msgspec.Struct, frozen=True, omit_defaults=True):
     route: str = ""  # the app's POST route that is declared free of effects
     directory: str = ""  # the working directory, which is first on sys.path unless `path` has it
     path: tuple[str, ...] = ()  # more folders for sys.path, such as "src"
-    env: dict[str, str] = {}  # environment variables; every user can read them
+    env: dict[str, str] = {}  # the variables of its deploy, unless those are settings
     defaults: dict[str, str] = {}  # the variables of the project's Dockerfile or Compose file; all others win
     workers: int = 0  # the worker processes that the project's command asks for; 0: it does not say
     start: Start | None = None  # None: it is no web app, or release 0.5.0 has stored it

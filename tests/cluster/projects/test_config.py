@@ -66,9 +66,9 @@ def test_settings_last_and_change_under_load(cluster, admin, project, tmp_path):
         admin.deploy("m", project, env={"LIMIT": "3", "TOKEN": "plain"})
         assert (ask(admin, "m")["limit"], ask(admin, "m")["token"]) == (3, "plain")
         limits = [one for one in cluster.json("config", "m")["settings"] if one["key"] == "env.LIMIT"]
-        assert [(one["value"], one["overridden_by"]) for one in limits] == [("3", ""), ("2", "deploy"), ("1", "deploy")]
+        assert [(one["value"], one["overridden_by"]) for one in limits] == [("3", ""), ("1", "config")]
         admin.rollback("m")
-        admin.set_config("m", env={"LIMIT": "4"})
+        admin.set_config("m", env={"LIMIT": "4"}, env_file=tmp_path / "prod.env")
         with pytest.raises(idunno.ModelFailed, match="many"):
             admin.set_config("m", env={"LIMIT": "many"})
         assert ask(admin, "m")["limit"] == 4
@@ -124,7 +124,7 @@ def test_a_hand_over_restarts_nothing_and_its_recipient_can_keep_and_change_the_
         ada.deploy("shared", project, secrets=["TOKEN"], network=[5432])
         shared = ask(ada, "shared")
         admin.transfer(all_of="ada", to="bea")
-        assert admin.revoke_user("ada").keeps == ["hers version 1", "shared version 1"]
+        assert admin.revoke_user("ada").keeps == ["shared version 1"]  # bea had no grant for its port
         assert ask(bea, "shared") == shared
         bea.set_config("hers", keep_logs=True)
         assert ask(bea, "hers") == before

@@ -51,10 +51,10 @@ def test_a_command_keeps_the_flags_of_an_earlier_deploy(cluster, client, project
 
 
 def test_the_secrets_and_ports_of_a_name_count_as_those_of_a_version(client, project):
-    (project / "prod.env").write_text("KEY=hidden\n")
-    client.set_config("m", env_file=project / "prod.env", network=[5432])
+    (project / "variables").write_text("KEY=hidden\n")
+    client.set_config("m", env_file=project / "variables", network=[5432])
     client.put(project / "model.py", "model.py")
-    with pytest.raises(idunno.InvalidArgument, match=r"every user could read prod\.env"):
+    with pytest.raises(idunno.InvalidArgument, match="sets the secret KEY"):
         client.deploy("m", project)
     with pytest.raises(idunno.InvalidArgument, match="a shadow would repeat"):
         client.deploy("m", project, shadow=True)
@@ -104,8 +104,8 @@ def test_a_redeploy_keeps_the_app_beside_a_model_until_that_file_is_deployed(clu
     with pytest.raises(idunno.ModelFailed, match="no POST route /gone, only /p"):
         client.deploy("m", project, route="/gone", told=(told := []).append)
     assert not any("killed" in line for line in told)
-    with pytest.raises(idunno.InvalidArgument, match="--web main:app"):
+    with pytest.raises(idunno.Conflict, match="replace the web app"):
         client.deploy("m", project, reset_options=True)
     client.deploy("m", project, web="main:app", reset_options=True)
     assert "--route" not in cluster.json("deploy", "m", str(project), "--dry-run")["notes"][0]
-    assert client.deploy("m", project / "model.py", env={"LIMIT": "1"}).runtime == "python"
+    assert client.deploy("m", project / "model.py", env={"LIMIT": "1"}, yes=True).runtime == "python"

@@ -57,7 +57,9 @@ class ConfigService:
         permissions.check(command, call.actor, machine)  # before anything is decrypted
         trust.check_user(machine, call.actor.name)
         names = checked_variables(dict.fromkeys(change.given.secrets, ""))
-        command = msgspec.structs.replace(command, sealed={name: await self._sealed(call, name) for name in names})
+        sealed = {name: value for name in names if (value := await self._sealed(call, name))}
+        given = msgspec.structs.replace(change.given, secrets=tuple(sealed))
+        command = msgspec.structs.replace(command, given=given, sealed=sealed)
         before = machine.configs.of(change.model)
         if set(change.given.volumes) - set(before.volumes):
             command = msgspec.structs.replace(command, takeover=await self._takeover(call))
@@ -66,6 +68,9 @@ class ConfigService:
         machine = await self._node.cluster.read(left_s(call))
         has_new_secret = secrets != list(machine.secrets.of_name(change.model, before))
         done = notices(machine, command, before, call.actor.name, has_new_secret=has_new_secret)
+        done.warnings.extend(
+            f"you have no secret {name}, so it keeps its value" for name in names.keys() - sealed.keys()
+        )
         return msgspec.structs.replace(done, takeover=command.takeover.name if command.takeover else "")
 
     async def _takeover(self, call: Call[api.ChangeConfig]) -> Takeover | None:
@@ -76,16 +81,19 @@ class ConfigService:
             return None
 
     async def _sealed(self, call: Call[api.ChangeConfig], name: str) -> bytes:
-        """The value in the request, or the caller's own, or that of the serving version."""
+        """The value in the request, or the caller's own, or that of the serving version.
+        b"": there is none, and the name keeps its copy. Raises NotFound."""
         secrets, user, model = self._node.machine.secrets, call.actor.name, call.request.model
         value = call.request.values.get(name)
         if value is None and not call.request.from_version and (own := secrets.find(user, name)) is not None:
             return own.sealed
         if value is None:
             value = (await self._secrets.kept(model, call.actor, [name])).get(name)
-        if value is None:
-            raise NotFound(f"you have no secret {name} to copy: run `idunno secret set {name}` first")
         old = secrets.find(name_holder(model), name)
+        if value is None and (old is None or call.request.unset):
+            raise NotFound(f"you have no secret {name} to copy: run `idunno secret set {name}` first")
+        if value is None:
+            return b""
         return await self._secrets.sealed(user, name, value, left_s(call), like=old.sealed if old else b"")
 
     async def _restarts(self, call: Call[ByModel]) -> Restarts:

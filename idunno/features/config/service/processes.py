@@ -128,7 +128,8 @@ class ClusterSettings(SettingsSource):
     def _name_secrets(self, version: ModelRecord) -> list[SecretRecord]:
         config = self._node.machine.configs.of(version.model)
         records = self._node.machine.secrets.of_name(version.model, config) if runs_code(version.runtime) else []
-        return [record for record in records if record.name not in (version.settings or NO_CONFIG).env]
+        replaced = {*(version.settings or NO_CONFIG).env, *version.access.secret_names}
+        return [record for record in records if record.name not in replaced]
 
     def _secrets_of(self, version: ModelRecord) -> dict[str, SecretRecord]:
         of_name = {record.name: record for record in self._name_secrets(version)}

@@ -34,7 +34,7 @@ class Secrets(Base):
         await self._check_upgraded(api.SINCE, "a secret")
         await _before_restarts(self, name, told or log.warning)
         await self._call(api.SET_SECRET, api.PutSecret(name, value, new_request()))
-        await _warn_of_copies(self, name, told or log.warning, is_removed=False)
+        await _warn_of_copies(self, name, f"--secret {name}", told or log.warning)
         ask = partial(self._call, api.RESTARTS, api.AskRestarts(name))
         async with reporting_kills(self, "", told or log.warning):
             failure = await wait_for_restarts(ask, self._deadline(DEPLOY_S), f"{name} is set", told or log.info)
@@ -56,13 +56,13 @@ class Secrets(Base):
         """Remove a secret of yours.
 
         Raises NotFound, and Conflict if a running version uses it. With `force`, that version
-        fails until the secret is set again.
+        fails until it gets the secret again.
 
         >>> await cluster.set_secret("API_TOKEN", "correct horse")
         >>> await cluster.remove_secret("API_TOKEN")
         """
         await self._check_upgraded(api.SINCE, "a secret")
-        await _warn_of_copies(self, name, log.warning, is_removed=True)
+        await _warn_of_copies(self, name, f"--unset secret.{name}", log.warning)
         if force:
             await _before_restarts(self, name, log.warning)
         await self._call(api.REMOVE_SECRET, api.DropSecret(check_name(name), new_request(), force))
@@ -92,11 +92,10 @@ async def _before_restarts(client: Base, name: str, warn: Callable[[str], None])
             await before_ending(client, model, warn)
 
 
-async def _warn_of_copies(client: Base, name: str, told: Callable[[str], None], *, is_removed: bool) -> None:
-    option = f"--unset secret.{name}" if is_removed else f"--secret {name}"
+async def _warn_of_copies(client: Base, name: str, option: str, told: Callable[[str], None]) -> None:
     for secret in (await client._call(api.SECRETS, Empty())).secrets:
-        copies = [model for model in secret.copies if is_removed or model not in secret.models]
-        if secret.name == name and copies:
+        if secret.name == name and secret.copies:
             told(
-                f"the copy of {name} in {some_of(copies)} is unchanged: `idunno config {copies[0]} {option}` changes it"
+                f"the copy of {name} in {some_of(secret.copies)} is unchanged: "
+                f"`idunno config {secret.copies[0]} {option}` changes it"
             )

@@ -99,7 +99,11 @@ class SecretService:
         return call.actor.name
 
     def _versions_with(self, user: str, name: str) -> list[ModelRecord]:
-        return [version for version in trust.versions_of(self._node.machine, user) if name in version.access.secrets]
+        machine = self._node.machine
+        own = [version for version in trust.versions_of(machine, user) if name in version.access.secrets]
+        return own + [
+            one for model in trust.followers(machine, user, name) for one in machine.requested_versions(model)
+        ]
 
     async def _set(self, call: Call[api.PutSecret]) -> Empty:
         user, name = await self._user(call), call.request.name
@@ -115,8 +119,8 @@ class SecretService:
         running = sorted({one.model for one in versions if one.workers and one.state != "failed"})
         if running and not call.request.force:
             raise Conflict(
-                f"{name} is in use by {some_of(running)}: deploy a version without it first, or stop what uses it "
-                f"with `idunno secret rm {name} --force`"
+                f"{name} is in use by {some_of(running)}: run `idunno config {running[0]} --unset secret.{name}` "
+                f"first, or stop what uses it with `idunno secret rm {name} --force`"
             )
         command = RemoveSecret(name)
         await self._node.cluster.propose(
@@ -146,7 +150,11 @@ class SecretService:
             held = machine.secrets.of_name(model, machine.configs.of(model))
             if (serving := machine.registry.find(model)) is not None:
                 held += machine.secrets.of_version(serving)
-            for name in {record.name for record in held if record.sealed_for == user}:
+            for name in {
+                record.name
+                for record in held
+                if record.sealed_for == user and model not in trust.followers(machine, user, record.name)
+            }:
                 copies.setdefault(name, []).append(model)
         return copies
 
@@ -160,9 +168,7 @@ class SecretService:
         return api.SealedEnv(sealed, sealed == old, tuple(kept))
 
     async def _restarts(self, call: Call[api.AskRestarts]) -> api.Restarts:
-        user, name, machine = await self._user(call), call.request.name, self._node.machine
-        versions = self._versions_with(user, name)
-        versions += [one for model in trust.followers(machine, user, name) for one in machine.requested_versions(model)]
+        versions = self._versions_with(await self._user(call), call.request.name)
         return await self.restarts_of(versions, api.RESTARTS, call)
 
     async def restarts_of[Q: msgspec.Struct](

@@ -6,7 +6,7 @@ import pytest
 from idunno.base.errors import InvalidArgument, PermissionDenied
 from idunno.client.declarations.cluster_file import read, write
 from idunno.client.deploy.announcing import settings_note
-from idunno.client.deploy.env_files import check_hides_env_files
+from idunno.client.deploy.env_files import check_hides_secrets
 from idunno.features.replicas.client import choice_for
 from idunno.features.secrets.api import SealedEnv
 from idunno.features.secrets.client.deploying import Provisions
@@ -77,10 +77,10 @@ def test_a_file_that_a_secret_may_name_is_sent_only_if_it_already_serves(tmp_pat
 def test_the_env_file_of_a_name_is_not_published_under_any_name(tmp_path, name):
     config = ModelConfig(secrets=("KEY", "OTHER"))
     harmless = {"README.md": "Set it:\nKEY=yours", "env.example": "KEY=yours", "a.py": "KEY=None", "blank": "KEY="}
-    check_hides_env_files(app_with(tmp_path, harmless), None, config)
-    with pytest.raises(InvalidArgument, match=f"every user could read {name}"):
-        check_hides_env_files(app_with(tmp_path, {name: "# ours\nKEY=hidden\nDEBUG=0"}), None, config)
-    check_hides_env_files(app_with(tmp_path, {".idunnoignore": f"!{name}"}), None, config)
+    check_hides_secrets(app_with(tmp_path, harmless), set(), config)
+    with pytest.raises(InvalidArgument, match=f"{name} sets the secret KEY"):
+        check_hides_secrets(app_with(tmp_path, {name: "# ours\nKEY=hidden\nDEBUG=0"}), set(), config)
+    check_hides_secrets(app_with(tmp_path, {".idunnoignore": f"!{name}"}), set(), config)
 
 
 def test_a_config_table_is_read_as_the_cluster_stores_it_and_written_back():
