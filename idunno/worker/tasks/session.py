@@ -15,6 +15,7 @@ from idunno.base.errors import ModelFailed
 from idunno.ipc.control import Count, RowCount, Run, Sample, Sampled, Survey, TaskResult, Upcoming
 from idunno.jobs.datasets.pieces import Scoring
 from idunno.models import plans
+from idunno.models.batching import IF_INDEPENDENT
 from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.runner import ModelDied
 from idunno.worker.tasks.poison_rows import PoisonRows, Processes, run_task
@@ -98,7 +99,7 @@ class ModelSession:
             request = replace(request, with_notes=True)
         processes.limit_s += min(CALLS_S, SLOWDOWN_MAX * row_s * self._state.times.queries)
         if plans.decode(request.plan).one_call:  # no row can be blamed, and its time predicts no other task's
-            return await processes.run(request)
+            return await self._run_in_one_call(request)
         if (turns := self._state.turns) is not None:
             request = replace(request, turn_s=turns.begin_run(len(rows)))
             processes.next_turn = partial(turns.next_turn, self._state.ticket)
@@ -116,6 +117,17 @@ class ModelSession:
             model = self._host.key[0]
             raise ModelFailed(f"the process of model {model} returned {returned} rows for a task of {len(rows)}")
         return result
+
+    async def _run_in_one_call(self, request: Run) -> TaskResult:
+        """Smaller calls may stay within the limits that have ended this one."""
+        try:
+            return await self._processes.run(request)
+        except ModelDied as death:
+            signature = self._host.signature
+            if death.killed or (signature is not None and signature.batching.rows_interact):
+                raise
+            text = f"the model got all rows in one call; {IF_INDEPENDENT}: {death}"
+            raise ModelDied(text, death.exit_reason, killed=False) from death
 
     def _rehearse(self, request: Count | Run) -> None:
         lease, signature = self._state.lease, self._host.signature
