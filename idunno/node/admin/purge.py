@@ -54,7 +54,7 @@ def content(directory: Path) -> Content:
     size = log_size = 0
     logs = {node / "log" for node in nodes}
     for path in (path for node in nodes for path in node.rglob("*")):
-        with contextlib.suppress(FileNotFoundError, PermissionError):  # it is just removed, or a container's
+        with contextlib.suppress(OSError):  # it is being removed or replaced, or is a container's
             if path.parent in logs:
                 log_size += path.lstat().st_blocks * 512
             else:
