@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
+from msgspec.structs import replace
+
 from idunno.base.errors import IdunnoError, Incompatible
 from idunno.base.text import some_of
 from idunno.client.connection.base import Base, Deadline
@@ -19,7 +21,7 @@ from idunno.features.gpus.client import warn_of_unopened_gpus
 from idunno.features.machines import client as machines
 from idunno.features.refusals.client import refusals_of
 from idunno.features.replay.core import breaks_callers, in_words, needs_warning
-from idunno.models.findings import Finding, Gain
+from idunno.models.findings import Finding, Gain, Kind
 from idunno.models.hosted.config import keeps_files
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel, kind, upstream
@@ -50,7 +52,9 @@ async def report_version(
         report_signature(plan, signature, listener)
         if signature.source.startswith(upstream.PREFIX):
             listener.inform(f"{model} serves the model {signature.source.removeprefix(upstream.PREFIX)}")
-    listener.report(*await refusals_of(client, model, info.version))
+    for refusal in await refusals_of(client, model, info.version):
+        has_fix = refusal.kind == Kind.REJECTED_HOSTS and refusal.subject
+        listener.report(await asyncio.to_thread(_with_hosts_setting, refusal, plan) if has_fix else refusal)
     if text := await machines.gpu_warning(client, info, deadline):
         listener.warn(text)
     if len(info.replicas) > 1:  # the signature has only the warnings of the first
@@ -72,6 +76,25 @@ async def report_version(
     for text in await last_warnings(client, plan.source.found, signature):
         gap = "\n" if "\n" in text else ""
         listener.warn(f"warning: {text}{gap}")
+
+
+def _with_hosts_setting(refusal: Finding, plan: VersionPlan) -> Finding:
+    """Only the deployer has the source, which shows how to allow the hosts that the app rejects."""
+    from idunno.planner.builds.started_code import started_code  # few deploys need these
+    from idunno.planner.needs.allowed_hosts import how_to_allow
+    from idunno.planner.needs.code import Code
+
+    found, build, variables, code = plan.source.found, plan.source.build, plan.spec.variables, None
+    if found.image is not None:
+        of_image = (entry.partition("=") for entry in found.image.config.env or ())
+        variables = {**{name: value for name, _, value in of_image}, **variables}
+    with suppress(OSError):  # the model is deployed all the same
+        if build is not None:
+            code = Code.in_folder(build.project.folder, started_code(build).modules, variables)
+        elif found.image is None:
+            code = Code.of_version(found, variables)
+    fix = how_to_allow(refusal.subject.split(","), plan.request.model, code, variables, plan.spec.secrets)
+    return replace(refusal, text=refusal.text + fix)
 
 
 def report_signature(plan: VersionPlan, signature: Signature, listener: Listener) -> None:

@@ -17,7 +17,7 @@ from idunno.coordinator.links import why_closed
 from idunno.coordinator.state_machine.permissions import owns
 from idunno.features.refusals.api import SANDBOX_REPORT, AskReport, SandboxReport, VersionReport
 from idunno.features.refusals.core import History, merged, with_connections, with_volume
-from idunno.models.findings import Finding
+from idunno.models.findings import Finding, Kind
 from idunno.models.hosted.web import WEB
 from idunno.node.system.context import NodeContext
 from idunno.wire.calls import Call, Method, Role, left_s
@@ -39,7 +39,9 @@ class RefusalService:
         node.server.register(SANDBOX_REPORT, self._gather)
 
     def _on_discard(self, folder: OwnFolder, found: Findings) -> None:
-        self._history.add(folder.model, replace(_report_of(folder, found), changed=[], discarded=found.changed))
+        # The next process asks the app again, whose settings may have changed.
+        lasting = found._replace(refusals=[one for one in found.refusals if one.kind != Kind.REJECTED_HOSTS])
+        self._history.add(folder.model, replace(_report_of(folder, lasting), changed=[], discarded=found.changed))
 
     def _on_causes(self, key: tuple[str, int], causes: Sequence[Finding]) -> None:
         model, version = key

@@ -33,6 +33,7 @@ class Advice(NamedTuple):
     link: str = ""  # as `--link` takes it, if target and port are known
     subject: str = ""  # a missing module, or the [HOST]:PORT that a link would serve
     python: str = ""  # another one, for which its pins have wheels
+    rejects_hosts: bool = False  # the app does; `subject` has them, with commas
 
     def after(self, what: str) -> Advice:
         return self._replace(text=f"{what}: {self.text}")

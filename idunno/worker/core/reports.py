@@ -20,7 +20,7 @@ from idunno.models.hosted.link_advice import Advice
 
 _LINK: Final = re.compile(r"\w[\w.-]{0,99}:[1-9]\d{0,4}", re.ASCII)
 _PYTHON: Final = re.compile(r"3\.\d{1,2}", re.ASCII)
-_SUBJECT: Final = re.compile(r"[\w.:-]{1,100}", re.ASCII)
+_SUBJECT: Final = re.compile(r"[\w.:,-]{1,300}", re.ASCII)
 
 
 def reported_in(lines: Iterable[str], mask: Mask) -> tuple[list[Finding], list[Finding]]:
@@ -56,6 +56,8 @@ def _may_show(value: str, form: re.Pattern[str], mask: Mask) -> bool:
 
 
 def _kind_of(advice: Advice) -> Kind:
+    if advice.rejects_hosts:
+        return Kind.REJECTED_HOSTS
     if advice.ports or advice.fetch or advice.needs_link:
         return Kind.REFUSED_CALL
     if advice.gain == Gain.PROGRAMS:

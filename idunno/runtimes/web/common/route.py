@@ -6,6 +6,7 @@ import asyncio
 import time
 import traceback
 from collections.abc import Callable, Sequence
+from concurrent.futures import wait
 from typing import Any, Final, NamedTuple, NoReturn
 
 import msgspec
@@ -15,6 +16,7 @@ from idunno.base.text import one_line, some_of
 from idunno.models.hosted.web import NO_ROUTE, WebRequest, path_and_query
 from idunno.models.kinds.interface import RowsRejected
 from idunno.runner.adapters.built_in import BuiltInPredictor
+from idunno.runner.interface import timeouts
 from idunno.runtimes.common import openapi
 from idunno.runtimes.web.common.responses import Response, collect
 from idunno.runtimes.web.common.running import RunningApp
@@ -22,19 +24,34 @@ from idunno.runtimes.web.common.running import RunningApp
 ROWS_AT_ONCE: Final = 8
 """So that an app which waits for a database is kept busy, and its pool has room for requests."""
 REUSE_S: Final = 1.0
+ASK_S: Final = 5.0
 _encode: Final = msgspec.json.Encoder(decimal_format="number").encode
 
 
-async def fetch(host: RunningApp, method: str, target: str, body: bytes = b"") -> Response:
-    """Raises ModelFailed as `collect` does."""
-    path, query = path_and_query(target)
+async def fetch(host: RunningApp, method: str, target: str, body: bytes = b"", name: str = "") -> Response:
+    """`name`: another Host header than that of rows. Raises ModelFailed as `collect` does."""
+    (path, query), name = path_and_query(target), name or host.name
     headers = [
-        (b"host", host.name.encode()),
+        (b"host", name.encode()),
         (b"content-type", b"application/json"),
         (b"content-length", b"%d" % len(body)),
     ]
-    request = WebRequest(method, path, query, headers, client=("0.0.0.0", 0), server=(host.name, 80))
+    request = WebRequest(method, path, query, headers, client=("0.0.0.0", 0), server=(name, 80))
     return await collect(host, request, body)
+
+
+def ask(app: RunningApp, method: str, target: str, body: bytes = b"", name: str = "") -> Response:
+    """`fetch` during a load, from another thread. The status is 0 if there is no response."""
+    deadline_s = timeouts.load_clock_s() + ASK_S
+    asking = app.begin(fetch(app, method, target, body, name))
+    while not asking.done() and (left_s := deadline_s - timeouts.load_clock_s()) > 0:
+        wait([asking], left_s)
+    if asking.cancel():
+        return Response()
+    try:
+        return asking.result()
+    except ModelFailed:
+        return Response()
 
 
 class Documented(NamedTuple):

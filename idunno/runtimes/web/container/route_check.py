@@ -7,16 +7,12 @@ server gets a synthetic row: it may not survive one.
 from __future__ import annotations
 
 import re
-from concurrent.futures import wait
 from typing import Any, Final
 
-from idunno.base.errors import ModelFailed
-from idunno.runner.interface import timeouts
 from idunno.runtimes.web.common.responses import Response
-from idunno.runtimes.web.common.route import documented_fields, fetch, no_such_route
+from idunno.runtimes.web.common.route import ask, documented_fields, no_such_route
 from idunno.runtimes.web.common.running import RunningApp
 
-ASK_S: Final = 5.0
 WRONG_HOST: Final = (400, 403, 421)
 _routes_options: Final = re.compile(rb"gunicorn|uvicorn|werkzeug|hypercorn|waitress|express", re.IGNORECASE).search
 """Finds the servers whose usual frameworks answer OPTIONS with 404 only for an unknown path."""
@@ -27,19 +23,19 @@ def choose_name(app: RunningApp, route: str, names: tuple[str, ...]) -> None:
     rejections = {}
     for name in ("localhost", *names):
         app.name = name
-        status = _ask(app, "OPTIONS", route).status
+        status = ask(app, "OPTIONS", route).status
         rejections[name] = status in WRONG_HOST, status == 404
     app.name = min(rejections, key=rejections.__getitem__)
 
 
 def checked_fields(app: RunningApp, route: str, warnings: list[str]) -> dict[str, Any]:
     """The schemas of a row's fields. Raises ModelFailed if the app has no such route."""
-    found = documented_fields(lambda: _ask(app, "GET", "/openapi.json").value(), route, warnings)
+    found = documented_fields(lambda: ask(app, "GET", "/openapi.json").value(), route, warnings)
     if found.fields is not None:
         return found.fields
-    options = _ask(app, "OPTIONS", route)
+    options = ask(app, "OPTIONS", route)
     if _seems_missing(options, has_schema=bool(found.post_routes)):
-        posted = _ask(app, "POST", route, b"{}")
+        posted = ask(app, "POST", route, b"{}")
         is_unknown = posted.status == 404 and posted.body == options.body.replace(b"OPTIONS", b"POST")
         if is_unknown or posted.status in (307, 308, 405):
             raise no_such_route(route, found.post_routes)
@@ -51,17 +47,3 @@ def _seems_missing(options: Response, *, has_schema: bool) -> bool:
         software = options.headers.get(b"server", b"") + options.headers.get(b"x-powered-by", b"")
         return has_schema or _routes_options(software) is not None
     return b"POST" not in options.headers.get(b"allow", b"POST")
-
-
-def _ask(app: RunningApp, method: str, target: str, body: bytes = b"") -> Response:
-    """The status is 0 if there is no response."""
-    deadline_s = timeouts.load_clock_s() + ASK_S
-    asking = app.begin(fetch(app, method, target, body))
-    while not asking.done() and (left_s := deadline_s - timeouts.load_clock_s()) > 0:
-        wait([asking], left_s)
-    if asking.cancel():
-        return Response()
-    try:
-        return asking.result()
-    except ModelFailed:
-        return Response()
