@@ -61,8 +61,9 @@ def test_compose_decides_the_build_and_the_command(path, monkeypatch, tmp_path_f
     assert plan.build.context.root == Path()
     version = container_version(plan, None)
     assert version.run_files.launch.container.command == ("tini", "serve", "--port", "80")
-    for expected, text in zip(["PASSWORD is not set", "db are not started"], version.warnings, strict=True):
-        assert expected in text
+    (warning,) = version.warnings
+    assert "db are not started" in warning
+    assert version.secrets["PASSWORD"] == "hunter2"
     assert b"hunter2" not in version.files[-1].content
 
 

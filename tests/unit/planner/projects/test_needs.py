@@ -175,7 +175,7 @@ def test_one_message_has_all_and_its_command_lacks_nothing(server):
                 "Dockerfile": IMAGE,
                 "compose.yaml": "services: {a: {build: ., environment: [MODE=fast, API_KEY=abc]}}",
             },
-            ["--env MODE=fast --container"],
+            ["--container"],
         ),
     ],
 )
