@@ -78,5 +78,5 @@ def is_strict_refusal(error: str) -> bool:
 
 def unanswered_replay_in(error: IdunnoError) -> str:
     """Why a version with `must_answer` is refused; "" if its deploy has failed otherwise."""
-    refusal, found, _ = str(error).partition(ANSWERS_NONE)
-    return refusal if found else ""
+    found = re.search(rf": it (.*?){ANSWERS_NONE}", str(error))
+    return f"the new version {found[1]}" if found else ""

@@ -123,7 +123,7 @@ def test_a_reader_sees_no_path_or_log_and_a_stranger_no_route_or_setting(page, c
         assert "orders" not in repr(rita.trace(request))
         page.open(rita.dashboard_link().url)
     page.go("models/shop")
-    page.shows("secret.TOKEN", ".settings")
+    page.shows("Only its owners", ".settings")
     assert page.run("!document.querySelector('.printed')")
     page.go("requests")
     assert "orders" not in page.text(".requests")

@@ -41,7 +41,7 @@ def test_input_leaves_the_disk_and_is_still_protected(cluster, client, tmp_path,
         until(lambda: not any(cluster.directory.glob("n1/cache/*/*input.csv")), "the cache drops it")
     assert client.retention(job=job) == 2 * 86_400
     assert client.forget_older_than("1h").jobs == 0
-    with pytest.raises(CommandFailed, match="add --yes"):
+    with pytest.raises(CommandFailed, match="--yes"):
         cluster.command("forget", "--older-than", "1ms", "--all")
     assert cluster.json("forget", "--older-than", "1ms") == {"jobs": 1, "stored_bytes": stored}
 

@@ -241,6 +241,7 @@ class Replayer:
             except IdunnoError as error:  # its text may quote a row
                 if not runner.alive and not isinstance(error, ModelDied):
                     self._result = replace(self._result, incomplete=f"a call gave no result within {timeout_s:g} s")
+                    self._count(record.rows, {TimeoutError.__name__: record.rows})
                     return
                 self._count(record.rows, {OTHER if runner.alive else CRASH: record.rows})
             if not runner.alive or _now_s() > end_s:

@@ -96,7 +96,7 @@ def test_a_file_makes_a_pipeline_and_a_canary_is_compared_promoted_and_kept(tmp_
             changes(file, "--dry-run")
 
         file.write_text('[models.total]\nweight = 2\n[applications.both]\nstages = ["total"]')
-        with pytest.raises(CommandFailed, match="add --yes"):
+        with pytest.raises(CommandFailed, match="--yes"):
             changes(file, "--prune")
         assert changes(file, "--prune", "--yes") == ["change total", "change both", "remove old", "remove double"]
         assert [(one["model"], one["version"], one["weight"]) for one in run("models")] == [("total", 2, 2.0)]

@@ -84,6 +84,7 @@ ENCODER = signature("a", "b", probes=((1.0, 0.0), (0.0, 1.0)))
     [
         ([Replayed({"KeyError": 10})], {}),
         ([FINE, Replayed({"KeyError": 1})], {}),
+        ([ModelFailed("killed, since it hangs")], {}),
         ([FINE], {"new": signature("b", "a")}),
         ([], {"old": ENCODER, "new": signature("a", "b", probes=((0.5, 0.9), (0.9, 0.5)))}),
         ([], {"old": ENCODER}),
