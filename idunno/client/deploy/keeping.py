@@ -112,7 +112,8 @@ async def keep_options(client: Base, request: DeployRequest) -> Kept:
     if project.path and await asyncio.to_thread(Path(project.path, ENTRY).is_file):  # an export has its own options
         return Kept(placed, _note(given, placed, serving), serving.runtime)
     kept = await _with_source_options(client, placed, serving, entry)
-    return Kept(kept, _note(given, kept, serving), serving.runtime, None if kept == placed else placed)
+    adds_any = set(_flags(kept)) != set(_flags(placed))
+    return Kept(kept, _note(given, kept, serving), serving.runtime, placed if adds_any else None)
 
 
 def with_counts_for(runtime: str, kept: DeployRequest, given: DeployRequest, serving_kind: str) -> DeployRequest:

@@ -106,6 +106,6 @@ def test_a_redeploy_keeps_the_app_beside_a_model_until_that_file_is_deployed(clu
     assert not any("killed" in line for line in told)
     with pytest.raises(idunno.Conflict, match="replace the web app"):
         client.deploy("m", project, reset_options=True)
-    client.deploy("m", project, web="main:app", reset_options=True)
+    client.deploy("m", project, web="main:app", reset_options=True, yes=True)
     assert "--route" not in cluster.json("deploy", "m", str(project), "--dry-run")["notes"][0]
     assert client.deploy("m", project / "model.py", env={"LIMIT": "1"}, yes=True).runtime == "python"
