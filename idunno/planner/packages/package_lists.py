@@ -105,7 +105,7 @@ def listed_in(line: str, folder: Path) -> Listed:
     if name and (built := _CONDA_BUILD.match(place)):
         return Listed(f"{name}=={built[1]}" if built[1] else name, [marker])
     named = re.search(r"#egg=([\w.-]+)", place) or re.search(r"([\w.-]+?)(-\d[^/]*\.(whl|gz)|\.git\b[^/]*)$", place)
-    place = re.sub(r"^file:(//)?", "", place)
+    place = re.sub(r"^file:(//)?(/\$\{PROJECT_ROOT\}/)?|^\{root:uri\}/", "", place)  # as PDM, uv and Hatch write it
     source = place if "://" in place else folder / place.partition("#")[0].replace("\\", "/")
     return Listed(
         (name or (named[1] if named else "")) + extras, [marker], hashes if place.endswith(".whl") else (), source
