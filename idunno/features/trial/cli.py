@@ -170,6 +170,7 @@ def _split_words(
 def _as_try(advice: str) -> str:
     link = "deploy both, since a trial has no links, and run `idunno config NAME --link "
     advice = advice.replace(f"run `idunno config {NAME} --link ", link)
+    advice = advice.replace(f"`idunno config {NAME} --env ", "`--env ")
     for flag in ("--load-timeout", "--request-timeout"):
         advice = advice.replace(f"`idunno config {NAME} {flag}", f"a deploy after `idunno config NAME {flag}")
     return advice.replace(f"idunno deploy {NAME} ", "idunno try ")
