@@ -23,16 +23,14 @@ def test_a_value_deploys_until_it_is_revoked(tmp_path, monkeypatch):
         admin.set_secret("KEY", "hidden-value")
         admin.deploy("api", tmp_path, secrets=["KEY"])
         login = admin.new_ci_login("ci", models="api")
-        assert "`idunno config api --secret KEY`" in login.notes[-1]
         with pytest.raises(CommandFailed, match="only into the variable"):
             cluster.look("config", "api", "--env", f"PUBLIC={login.token}")
 
         monkeypatch.setenv("IDUNNO_LOGIN", login.token)
         monkeypatch.setenv("IDUNNO_HOME", str(tmp_path / "home"))
         with idunno.connect() as ci:
-            told = []
-            owner = ci.deploy("api", tmp_path, told=told.append).owner
-            assert f"ask {owner} to run:\n\n  idunno config api --secret KEY" in "".join(told)
+            ci.deploy("api", tmp_path)
+            assert ci.config("api").config.secrets == ("KEY",)
 
             admin.set_config("api", allow_images=True)
             (tmp_path / "cluster.toml").write_text('[models.api]\npath = "example:echo"\nconfig.workers = 1')

@@ -144,11 +144,12 @@ def test_an_env_file_belongs_to_its_version(cluster, admin, project, tmp_path):
     assert files_with_a_secret(cluster.directory) == []
 
 
-def test_a_forgotten_env_file_is_not_published(admin, project):
+def test_a_forgotten_env_file_is_not_published(cluster, admin, project):
     (project / "prod.env").write_text(f"TOKEN={MARK}")
     admin.deploy("forgotten", project, env_file=project / "prod.env", workers=1)
-    with pytest.raises(idunno.InvalidArgument, match="--env-file"):
-        admin.deploy("forgotten", project)
+    admin.deploy("forgotten", project)
+    assert ask(admin, "forgotten")["token"] == MARK
+    assert files_with_a_secret(cluster.directory) == []
 
 
 def test_an_export_gives_no_secret_to_the_code_of_another_user(cluster, admin, project, tmp_path):
@@ -158,7 +159,7 @@ def test_an_export_gives_no_secret_to_the_code_of_another_user(cluster, admin, p
     with log_in(cluster, "ben") as ben:
         ben.set_secret("TOKEN", "first")
         ben.deploy("his", project, secrets=["TOKEN"], workers=1)
-        assert exported(ben, "own")["secrets"] == ["TOKEN"]
+        assert exported(ben, "own")["config"]["secrets"] == ["TOKEN"]
     assert not exported(admin, "all").keys() & {"path", "secrets"}
 
 
@@ -181,6 +182,7 @@ def test_processes_end_with_their_right(cluster, admin, project):
         ana.remove_secret("TOKEN", force=True)
         ends(pid)
         ana.set_secret("TOKEN", "second")
+        ana.set_config("hers", secrets=["TOKEN"])
     output = until(output_if_ready, "the model's return")
     assert output["token"] == "second"
     cluster.look("users", "revoke", "ana", "--yes")

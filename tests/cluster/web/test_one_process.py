@@ -125,8 +125,7 @@ def test_versions_and_settings_keep_or_change_the_choice(cluster, client, projec
     assert client.promote("till").one_process
     client.configure(idunno.ModelSettings("till", 2, workers=3))
     until(lambda: len(ready(client, "till")) == 3, "replicas")
-    assert deploy(client, "till", project) == (False, 3, True)
-    assert "model till: its replicas" in cluster.command("export")
+    assert deploy(client, "till", project) == (False, 3, False)
     assert deploy(client, "till", project, workers=1) == (True, 1, False)
     assert not client.rollback("till").one_process
     client.configure(idunno.ModelSettings("till", 3, workers=1))
@@ -168,5 +167,6 @@ def test_apps_of_an_earlier_release_keep_their_replicas(project, tmp_path):
         cluster.old_command("deploy", "late", str(project))
         with idunno.connect(cluster.directory) as client:
             until(lambda: len(ready(client, "stored")) == len(ready(client, "late")) == 2, "their replicas")
-            assert deploy(client, "stored", project) == (False, 2, True)
+            assert "model stored: its replicas" in client.export()
+            assert deploy(client, "stored", project) == (True, 1, False)
             assert deploy(client, "early", project) == (True, 1, False)
