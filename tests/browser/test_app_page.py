@@ -79,7 +79,7 @@ def test_an_admin_sees_how_the_app_runs_and_fails(page, cluster):
     page.shows("GET /orders/*", ".routes")
     page.shows("of 3 in 15 min", ".stats")
     page.shows(str(max(line["process"] for line in cluster.json("logs", "--model", "shop")["lines"])), ".processes")
-    for text in (MARKUP, "secret.TOKEN", "overridden by deploy"):
+    for text in (MARKUP, "secret.TOKEN", "env.B"):
         page.shows(text, ".settings")
     assert "deployed" not in page.text(".model .top")
     page.click(".health .periods button + button")

@@ -83,7 +83,7 @@ class Team:
         """Into a new cluster at the same addresses, which logins and keys then reach."""
         (self.folder / "passphrase").write_text("correct horse battery")
         options = str(self.folder / "backup"), "--with-keys", "--passphrase-file", str(self.folder / "passphrase")
-        self.cluster.command("snapshot", *options, "--with-files")
+        self.cluster.command("snapshot", *options)
         for name in self.cluster.living():
             self.cluster.kill(name)
             self.cluster.until_ports_are_free(name)

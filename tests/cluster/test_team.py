@@ -72,6 +72,8 @@ def test_a_hotfix_says_that_it_takes_the_model_or_leaves_it_to_its_owner(team):
     assert (status, "alice" in screen, team.admin.model("churn").version) == (1, True, 1)
     assert team.admin.deploy("churn", "example:echo", keep_owner=True).owner == "alice"
     notes = []
+    with pytest.raises(idunno.Conflict, match="alice"):
+        team.admin.deploy("churn", "example:echo")
     assert team.admin.deploy("churn", "example:echo", told=notes.append, yes=True).owner != "alice"
     assert any("alice" in note for note in notes)
     assert team.admin.rollback("churn").owner == "alice"

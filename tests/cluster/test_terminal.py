@@ -81,7 +81,7 @@ ANY_CLUSTER = [
     table("secret ls", "TOKEN"),
     Step("secret rm TOKEN", "removed"),
     Step("domain show", "no domain"),
-    Step("domain set ml.test --acme-directory https://127.0.0.1:1", "nothing", dialog=(("Accept", "n\r"),), status=1),
+    Step("domain set ml.test --acme-directory https://127.0.0.1:1", "nothing", dialog=((r"\[y/N\]", "n\r"),), status=1),
     Step("domain unset", "no domain"),
     fails("notify test", "no target"),
     Step("notify add", r"URL: *\n.*give one URL", dialog=(("URL", "unseen\r"),), status=1),
@@ -119,7 +119,7 @@ ANY_CLUSTER = [
     Step("dump report.zip", "2 nodes.* in report.zip"),
     Step(
         "snapshot backup --with-keys",
-        r"\A(?!(?s:.*)horse)(?s:.*)bytes in backup",  # the passphrase is not echoed
+        r"\A(?!(?s:.*)horse)(?s:.*)new\) in backup",  # the passphrase is not echoed
         dialog=(("passphrase:", "correct horse battery\r"), ("confirmation:", "correct horse battery\r")),
     ),
     Step("restore backup --dir restored-{unique} --listen 127.0.0.1:{spare_port}", r"holds \d+ files"),
@@ -226,7 +226,7 @@ BUSY = [
     table("retain reports/ --versions 3 --age 7d", "reports/ .* 3"),
     Step(f"delete {LARGE}", "deleted, in the trash"),
     table("trash ls", LARGE, wide="root@local"),
-    Step("trash empty data", LARGE, 130, dialog=((r"\[y/N\]", "n\r"),)),
+    Step("trash empty data", LARGE, 1, dialog=((r"\[y/N\]", "n\r"),)),
     Step(f"trash restore {LARGE}", "restored"),
     table("token ls", "valid +billing-service", wide="root@local"),
     Step("train trained --script train.py", r"(?s)(?P<training>train-\w{{8}}).*epoch 1.*is trained and deployed"),

@@ -58,6 +58,9 @@ def test_a_gated_model_is_deployed_applied_and_exported_and_its_token_is_kept_no
             hub.requests.clear()
             assert "a new version from hf:org/tiny" in cluster.look("apply", str(file), "--dry-run")
             assert "model.safetensors" not in hub.asked_for()
+            refused = cluster.run("apply", str(file))  # its vectors would not fit those that clients have stored
+            assert (refused.returncode, "cosine" in refused.stderr, "--yes" in refused.stderr) == (1, True, True)
+            assert cluster.json("models", "tiny")["version"] == 1
 
             assert files_with(TOKEN, cluster.directory, tmp_path) == []
             assert TOKEN not in said

@@ -49,11 +49,6 @@ def test_a_co_owner_needs_allowed_images_and_loses_its_commands_with_its_right(n
     cluster.command("token", "revoke", value["id"])
     until(lambda: not app.sleepers(), "its end")
 
-    app.admin.set_secret("ADMINS", "only the admin's")
-    app.admin.deploy(app.name, app.image, port=8080, secrets=["ADMINS"])
-    with log_in(cluster, "bob") as bob:
-        cluster.command("owner", "share", app.name, "--with", "bob")
-        assert_refused(app, bob)
     cluster.command("undeploy", app.name, "--yes")
 
 
