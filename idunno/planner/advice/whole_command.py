@@ -156,20 +156,11 @@ def completed(attempt: Attempt) -> WholeCommand:
     is_on_gpu = attempt.build is not None and attempt.build.project.folder.gpus
     for finding in findings:
         options = _with_remedy(options, _without_fetch(finding.remedy) if is_on_gpu else finding.remedy)
-    options = replace(options, env_file=options.env_file or _env_file(attempt))
+    options = replace(options, env_file=options.env_file or (attempt.found.unused_env_file if attempt.found else None))
     # A volume would hide the next version of a database that is only read.
     volumes = _new_volumes(options, [one.remedy for one in findings if one.kind != Kind.DATABASE])
     stop_timeout_s = max((one.remedy.stop_timeout_s for one in findings), default=0)
     return WholeCommand(options, volumes, attempt, links=_new_links(options, findings), stop_timeout_s=stop_timeout_s)
-
-
-def _env_file(attempt: Attempt) -> Path | None:
-    """The one that is left out, or else one that Compose or a platform names."""
-    if attempt.found is not None and attempt.found.unused_env_file:
-        return attempt.found.unused_env_file
-    root = attempt.build.project.folder.root if attempt.build else attempt.options.folder
-    named = (root / one.subject for one in attempt.findings if one.kind == Kind.ENV_FILE)
-    return next(filter(os.path.isfile, named), None)
 
 
 def _without_fetch(remedy: Remedy) -> Remedy:

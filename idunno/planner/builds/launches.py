@@ -15,7 +15,7 @@ from idunno.planner.builds.build import Build
 from idunno.planner.builds.release import release_findings, web_for_own_image, with_release
 from idunno.planner.projects import variables
 from idunno.planner.projects.commands import commands_of, file_of
-from idunno.planner.projects.differences import READS_ENV_FILE, bounded, unread_env_file
+from idunno.planner.projects.differences import READS_ENV_FILE, bounded, lacking_env_files
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts import private_values, servers, unapplied
 from idunno.planner.starts.chains import after_steps
@@ -121,6 +121,7 @@ class ContainerStart:
         of_start = variables.env_files_of_start(folder, [build.service], command, "\n".join(code.values()))
         read = variables.env_files_read(folder.root, [*folder.skipped, *folder.files], code, of_start)
         sent = {build.context.root / name for name in build.context.entries}
+        sent -= {folder.root / name for name in build.service.env_files}  # nothing in the image loads them
         return variables.unsettled_env_file(
             folder.root, [one for one in read if one not in sent], self._options, self.secrets
         )
@@ -206,8 +207,7 @@ class ContainerStart:
             if name not in supplied and self.variables.get(name) != value:
                 text = f"the variable {name} is not set: if the app needs it, add `--env` or `--secret`"
                 yield Finding(Kind.VARIABLE, source, text, subject=name)
-        for file in () if self._options.env_file else service.env_files:
-            yield unread_env_file(source, file, folder.root)
+        yield from () if self._options.env_file else lacking_env_files(service, folder.root)
         if service.workdir not in ("/", self._recipe.workdir):
             text = f"the working directory is not {service.workdir}: set WORKDIR in the Dockerfile"
             yield Finding(Kind.SETTING, source, text)

@@ -34,7 +34,7 @@ from idunno.planner.dockerfiles.syntax import APP, in_app
 from idunno.planner.dockerfiles.torch_index import with_usual_probe
 from idunno.planner.packages.own_package import PROJECT_FILES
 from idunno.planner.projects.commands import recipes_in
-from idunno.planner.projects.differences import unread_env_file
+from idunno.planner.projects.differences import lacking_env_files
 from idunno.planner.projects.folder import joined, parents
 from idunno.planner.projects.services import folder_for
 from idunno.planner.projects.variables import unset_secret
@@ -260,8 +260,7 @@ def _differences(project: Project, serving: Serving) -> Iterator[Finding]:
     for volume in recipe.volumes:
         if not mounted_code(recipe.source, volume, folder.files):
             yield unmounted(recipe.source, volume, recipe.workdir, folder.files, in_container=True)
-    for file in () if project.options.env_file else recipe.env_files:
-        yield unread_env_file(recipe.source, file, folder.root)
+    yield from () if project.options.env_file else lacking_env_files(recipe, folder.root)
     for other in recipes_in(folder):
         if other.error:
             yield Finding.plain(f"nothing of it is applied, because it cannot be read ({other.error})", other.source)

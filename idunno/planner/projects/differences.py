@@ -148,12 +148,15 @@ def left_out_env_file(path: Path) -> Finding:
     return Finding(Kind.OTHER, "", text, subject=str(path))
 
 
-def unread_env_file(source: str, file: str, root: Path | None = None) -> Finding:
-    """`root`: the project's folder. A version is known to need the flag by the sentence's end."""
-    unset = f"the variables in {file} are not set"
-    if root is not None and not os.path.isfile(root / file):
-        unset = f"the project lacks {file}, so its variables are not set. If you create that file"
-    return Finding(Kind.ENV_FILE, source, f"{unset}: add `--env-file`", subject=file)
+def lacking_env_files(recipe: Recipe, root: Path) -> Iterator[Finding]:
+    """Those that it names, and whose values the project does not have. A version is known to need
+    the flag by the sentence's end."""
+    for file in recipe.env_files:
+        if ENV_TEMPLATE.fullmatch(file) or not os.path.isfile(root / file):
+            text = (
+                f"the project lacks values in {file}, so its variables are not set. If you fill it in: add `--env-file`"
+            )
+            yield Finding(Kind.ENV_FILE, recipe.source, text, subject=file)
 
 
 def _of_recipe(folder: Folder, recipe: Recipe, given: Given) -> Iterator[Finding]:
@@ -171,8 +174,7 @@ def _of_recipe(folder: Folder, recipe: Recipe, given: Given) -> Iterator[Finding
             fate = "is not applied: put it into the project, where the app looks for it"
             words = ("ADD" if "://" in origin else "COPY", origin, target)
             yield _quoting(folder, Kind.BUILD_STEP, source, words, fate, Gain.COMMANDS)
-    for file in () if given.has_env_file else recipe.env_files:
-        yield unread_env_file(source, file, folder.root)
+    yield from () if given.has_env_file else lacking_env_files(recipe, folder.root)
     if recipe.release:
         words, fate = ("release:", *recipe.release.split()), "is not run: that takes `--container --release`"
         yield replace(_quoting(folder, Kind.COMMAND, source, words, fate, Gain.COMMANDS), subject=RELEASE)

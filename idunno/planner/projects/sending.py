@@ -22,7 +22,6 @@ from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.usage import FileNames, is_model_file
 from idunno.models.known.credential_files import CONFIGURATION
 from idunno.planner.projects.folder import HIDDEN, TESTS, Folder, joined, parents
-from idunno.planner.projects.private_files import CREDENTIALS as CREDENTIALS
 from idunno.planner.projects.private_files import DATA, PAGES, private_files
 
 PLACEHOLDER: Final = ".keep"

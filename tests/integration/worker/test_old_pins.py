@@ -23,6 +23,7 @@ stuck 1.0,1.1 low<1
 stuck 1.2,2.0 unbuilt
 numpy 1.23.2,1.26.4,2.1.0
 scikit_learn 1.1.3,1.5.0 numpy
+modern 1.0 numpy>=2
 flask 1.0.2,1.1.2,3.0 jinja2
 flask 1.1.4 jinja2<3
 jinja2 2.11,3.0.3,3.1 markupsafe
@@ -68,6 +69,8 @@ async def test_without_relax_no_pin_moves_in_a_conflict(node):
         ([FIT, "scikit-learn", f"{PREFER}scikit-learn==0.22.1"], "numpy-1.26.4 scikit_learn-1.1.3"),
         ([FIT, "scikit-learn==1.5.0", f"{PREFER}scikit-learn==1.1.3"], "numpy-2.1.0 scikit_learn-1.5.0"),
         ([FIT, "top==2.0", f"{PREFER}low==1.0"], "low-2.0 top-2.0"),
+        (["scikit-learn==1.1.3"], "numpy-1.26.4 scikit_learn-1.1.3"),
+        (["scikit-learn==1.1.3", "modern"], "modern-1.0 numpy-2.1.0 scikit_learn-1.1.3"),
     ],
 )
 @pytest.mark.sampled_in_ci

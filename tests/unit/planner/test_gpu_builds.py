@@ -13,6 +13,7 @@ from idunno.cli.commands import deploy
 from idunno.cli.common.running import run
 from idunno.client.deploy.container_choice import with_device
 from idunno.client.deploy.hint import offered_gpus
+from idunno.client.deploy.keeping import Kept
 from idunno.client.deploy.request import DeployRequest
 from idunno.client.fetching import step
 from idunno.features.trial import cli as trial
@@ -55,7 +56,7 @@ RESERVED = "deploy: {resources: {reservations: {devices: [{driver: nvidia, capab
 def free_cards(monkeypatch):
     def with_offer(request):
         gpus = wanted_gpus(replace(request.project, path=str(request.path), needs=request.needs))
-        return replace(request, project=replace(request.project, offered_gpus=gpus)), False, None, ""
+        return Kept(replace(request, project=replace(request.project, offered_gpus=gpus))), False, None
 
     monkeypatch.setattr(deploy, "_with_settings", with_offer)
 

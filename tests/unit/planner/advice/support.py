@@ -10,6 +10,7 @@ import pytest
 
 from idunno.cli.commands import deploy
 from idunno.cli.common.running import run
+from idunno.client.deploy.keeping import Kept
 from tests.containers.engine import write_files
 from tests.unit.planner.builds.support import FLASK
 
@@ -24,7 +25,7 @@ SERVER = APP | {"Dockerfile": IMAGE}
 @pytest.fixture(autouse=True)
 def _without_a_cluster(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(deploy, "_with_settings", lambda request: (request, False, None, ""))
+    monkeypatch.setattr(deploy, "_with_settings", lambda request: (Kept(request), False, None))
 
 
 def readme(*lines):

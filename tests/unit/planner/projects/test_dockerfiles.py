@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import pickle
+import re
 import shlex
 from pathlib import Path
 from typing import Any
@@ -362,3 +363,21 @@ def test_only_a_terminal_offers_the_command(
     monkeypatch.setattr("click.confirm", lambda *_, **__: pytest.fail("it has asked") if reply is None else reply)
     assert run(["churn", ".", "--dry-run", "--workers", "2", *words], deploy_command.deploy) == status
     assert capsys.readouterr().err.count("idunno deploy churn . --workers 2 ") == 1
+
+
+@pytest.mark.parametrize("archive", ["vendor/a-1.0-py3-none-any.whl", "vendor/a-1.0.tar.gz"])
+def test_uv_installs_a_local_archive_before_the_code_and_a_folder_after_it(archive: str) -> None:
+    project = f"""project = {{name = "shop", dependencies = ["flask", "a", "b"]}}
+[tool.uv.sources]\na = {{path = "{archive}"}}\nb = {{path = "b"}}"""
+    files = {"app.py": FLASK, "pyproject.toml": project, archive: "", "b/pyproject.toml": "project.name = 'b'"}
+    before, after = write(files).text.split("COPY . .")
+    assert f"COPY {archive}" in before
+    assert re.findall(r"--no-install-(?!recommends)\S+", before) == ["--no-install-workspace", "--no-install-package=b"]
+    assert "-e /app/b" in after
+
+
+def test_a_path_may_begin_with_the_projects_root() -> None:
+    project = "[project]\ndependencies = ['a @ file:///${PROJECT_ROOT}/a-1-py3-none-any.whl']\n[tool.pdm.resolution]"
+    assert (
+        "a-1-py3-none-any.whl" in write({"app.py": FLASK, "pyproject.toml": project, "a-1-py3-none-any.whl": ""}).text
+    )
