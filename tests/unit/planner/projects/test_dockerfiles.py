@@ -20,7 +20,6 @@ from idunno.client.deploy.dry_run import dry_run
 from idunno.client.deploy.hint import HINTS, Hint
 from idunno.client.deploy.request import DeployRequest
 from idunno.features.refusals.client import stored_options
-from idunno.models.hosted.access import NO_ACCESS
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.launch import launch_in
 from idunno.planner.builds.build import plan_build
@@ -327,7 +326,7 @@ def test_the_suggestion_keeps_the_options_that_apply() -> None:
 )
 def test_the_command_for_a_stored_version_serves_the_same_app(files: Files, web: str, expected: str) -> None:
     stored = contents(find({**APP, **files}, web=web))
-    options = stored_options("churn", launch_in(stored[ENTRY]), NO_ACCESS, stored, in_container=True)
+    options = stored_options("churn", launch_in(stored[ENTRY]), stored, in_container=True)
     assert expected in plan_build(Path(), options, lambda name, path: "").text
 
 
