@@ -21,6 +21,8 @@ from idunno.local.folders import ModelFolder
 from idunno.local.messages import Run
 from idunno.local.placement import Placed, place
 from idunno.models.kinds import WITHOUT_CODE, FoundModel, upstream
+from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.launch import entry_with_env
 from idunno.models.results import Block
 from idunno.models.signature import COMPILED, Signature
 
@@ -112,6 +114,8 @@ def of_pinned(key: bytes, name: str, model: PinnedModel, signature: Signature, f
                 cache.copy(file, folder.add(file.path), fetch)
         finally:
             cache.trim()
+        if model.variables is not None and (entry := folder.path / ENTRY).is_file():
+            entry.write_bytes(entry_with_env(entry.read_bytes(), model.variables))
         if model.kind not in WITHOUT_CODE and has_fetched(folder.path):  # the others are loaded without trust
             unpack_fetched(folder.path)
 

@@ -269,7 +269,7 @@ def interruptible() -> Iterator[None]:
 
 
 class LossPrompt:
-    """The offer of a volume before a command ends an app's process, as in client/connection/base.py.
+    """The offer of a volume before a command ends an app's process.
     Its node keeps the files for a time anyway, so nothing needs a confirmation."""
 
     def __init__(self, cluster: Cluster, *, yes: bool) -> None:

@@ -26,7 +26,6 @@ from idunno.client.fetching.stored import export_fetched, has_fetched
 from idunno.client.files.local_files import replacing_aside
 from idunno.client.hub.sources import PREFIX
 from idunno.client.serving.stored import (
-    entry_with_env,
     is_stored,
     origin_of_version,
     own_settings,
@@ -43,7 +42,7 @@ from idunno.models.hosted.replication import is_one_process
 from idunno.models.hosted.sizes import exact_size
 from idunno.models.kinds import Origin, entry_of, kind, upstream
 from idunno.models.kinds.folders import ENTRY
-from idunno.models.kinds.launch import entry_in
+from idunno.models.kinds.launch import entry_in, entry_with_env
 from idunno.models.kinds.repositories import Choices
 from idunno.planner.builds.places import EXPORTED_IMAGE
 from idunno.planner.projects.find import find_project

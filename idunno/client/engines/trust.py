@@ -16,10 +16,12 @@ from idunno.base.text import some_of
 from idunno.client.connection.base import Base
 from idunno.client.engines.requests import Plan
 from idunno.client.files.files import read_file
+from idunno.client.serving.stored import own_settings
 from idunno.features.config.client import config_of
 from idunno.models.kinds import WITHOUT_CODE, upstream
 from idunno.models.kinds.folders import ENTRY
-from idunno.scheduler.api.applications import STORED_MODEL, ByVersion, StoredModel
+from idunno.scheduler.api.applications import APPLICATIONS, STORED_MODEL, ByVersion, ListApplications, StoredModel
+from idunno.scheduler.api.calls import VERSIONS, ByModel
 from idunno.sdfs.core.block_id import block_id
 
 PREDICTING: Final = ("", "predict", "predict_proba", "predict_log_proba", "apply")
@@ -41,6 +43,7 @@ class PinnedFile(msgspec.Struct, frozen=True):
 class PinnedModel(msgspec.Struct, frozen=True):
     kind: str
     files: tuple[PinnedFile, ...]
+    variables: dict[str, str] | None = None  # they replace those in its ENTRY
 
 
 class _Entry(msgspec.Struct):
@@ -69,13 +72,13 @@ async def pin(client: Base, plan: Plan, *, trust: bool | str | Sequence[str]) ->
         )
     if config.volumes:
         raise InvalidArgument(f"{plan.model} has a volume, which stays on its worker: omit local=True")
-    if config.env and pinned.kind not in WITHOUT_CODE:  # they are not pinned, and others may have set them
-        raise InvalidArgument(
-            f"the settings of {plan.model} have variables ({some_of(list(config.env))}), which apply only in the "
-            "cluster: omit local=True, or unset them and deploy with `--env`"
-        )
+    authors = stored.other_authors
+    if pinned.kind not in WITHOUT_CODE and (config.env or stored.ceded or stored.own_settings):
+        pinned = msgspec.structs.replace(pinned, variables=config.env | (await own_settings(client, stored)).env)
+        if config.env and authors is not None:  # a variable can make code run other code
+            authors = [*authors, *await _other_owners(client, stored)]
     trusted = {trust} if isinstance(trust, str) else set(() if isinstance(trust, bool) else trust)
-    others = None if stored.other_authors is None else sorted(set(stored.other_authors) - trusted)
+    others = None if authors is None else sorted(set(authors) - trusted)
     if trust is True or others == []:
         return pinned
     if why := why_code(pinned, await _entry_of(client, pinned)):
@@ -86,6 +89,12 @@ async def pin(client: Base, plan: Plan, *, trust: bool | str | Sequence[str]) ->
             f"runs outside the sandbox, with all rights of your executors: to allow that, pass {how}"
         )
     return pinned
+
+
+async def _other_owners(client: Base, stored: StoredModel) -> set[str]:
+    """The users but the caller who may have chosen its settings."""
+    co_owners = (await client._call(VERSIONS, ByModel(stored.settings.model))).co_owners
+    return {stored.owner, *co_owners} - {(await client._call(APPLICATIONS, ListApplications())).asker}
 
 
 def _fetched_files(model: str, stored: StoredModel) -> list[PinnedFile]:

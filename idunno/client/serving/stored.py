@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import io
 import json
-from collections.abc import Mapping
 from dataclasses import replace
 
 import msgspec
 
-from idunno.base.errors import InvalidArgument, NotFound
+from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
 from idunno.client.connection.base import Base
 from idunno.client.files.files import read_file
 from idunno.features.replicas import client as replicas
@@ -69,13 +68,6 @@ async def own_settings(client: Base, stored: StoredModel) -> ModelConfig:
     return ModelConfig(env=env, secrets=secrets, network=stored.access.ports)
 
 
-def entry_with_env(content: bytes, env: Mapping[str, str]) -> bytes:
-    """The content of an ENTRY, with these as the variables of its deploy."""
-    entry = json.loads(content)
-    launch = msgspec.structs.replace(launch_in(content), env=dict(env))
-    return json.dumps({**entry, "launch": msgspec.to_builtins(launch, order="sorted")}).encode()
-
-
 def with_given(found: FoundModel, given: GivenOptions | None) -> FoundModel:
     """The version, with this record in the ENTRY that discovery has written."""
     files = {file.name: file for file in found.files}
@@ -87,8 +79,11 @@ def with_given(found: FoundModel, given: GivenOptions | None) -> FoundModel:
 
 
 async def container_of(client: Base, model: str, version: int) -> Container | None:
-    """None if the version runs in the sandbox."""
-    stored = await client._call(STORED_MODEL, ByVersion(model, version))
+    """None if the version runs in the sandbox, or is another user's."""
+    try:
+        stored = await client._call(STORED_MODEL, ByVersion(model, version))
+    except PermissionDenied:
+        return None
     return launch_in(await stored_bytes(client, stored, ENTRY)).container if stored.needs.container else None
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+from collections.abc import Mapping
 from typing import Final
 
 import msgspec
@@ -96,3 +98,9 @@ def entry_in(content: bytes) -> Entry:
         return msgspec.json.decode(content, type=Entry)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise InvalidArgument(f"{ENTRY} is damaged ({error}): delete it") from None
+
+
+def entry_with_env(content: bytes, env: Mapping[str, str]) -> bytes:
+    """The content of ENTRY, with these as the variables of its deploy. Raises InvalidArgument."""
+    launch = msgspec.structs.replace(launch_in(content), env=dict(env))
+    return json.dumps({**json.loads(content), "launch": msgspec.to_builtins(launch, order="sorted")}).encode()

@@ -2,6 +2,7 @@
 
 import tomllib
 
+import pyarrow as pa
 import pytest
 
 import idunno
@@ -44,10 +45,11 @@ def test_a_command_keeps_the_flags_of_an_earlier_deploy(cluster, client, project
     assert client.predict("m", [1]).outputs == [["a 'b'", "first"]]
     assert client.model_settings("m").workers == 1
     assert "env.LIMIT = a 'b'" in cluster.look("models", "m")
-    for key, refusal in (("workers", "has secrets"), ("secret", "have variables")):
-        client.set_config("m", unset=[key])
-        with pytest.raises(idunno.InvalidArgument, match=refusal):
-            client.predictor("m", local=True)
+    with pytest.raises(idunno.InvalidArgument, match="has secrets"):
+        client.predictor("m", local=True)
+    client.set_config("m", unset=["secret"])
+    rows = pa.table({"a": [1]})
+    assert "a 'b'" in str(client.predictor("m", local=True, sample=rows)(rows).to_pylist())
 
 
 def test_the_secrets_and_ports_of_a_name_count_as_those_of_a_version(client, project):

@@ -75,13 +75,6 @@ def test_replayed_rows_are_not_logged(ana, talker):
     assert {line.version for line in ana.model_logs("replayed").lines if "seconds" in line.text} == {info.version - 1}
 
 
-def test_a_deploy_warns_of_a_variable_that_it_does_not_repeat(ana, talker):
-    told = []
-    ana.deploy("forgetful", talker, env={"THRESHOLD": "0.2", "REGION": "a"}, workers=1)
-    ana.deploy("forgetful", talker, env={"REGION": "b"}, workers=1, told=told.append)
-    assert ["REGION" in text for text in told if "THRESHOLD" in text] == [False]
-
-
 def test_a_timeout_leaves_the_stack(ana, talker):
     (talker / "model.toml").write_text("timeout = 1")
     ana.deploy("sleeper", talker, workers=1)

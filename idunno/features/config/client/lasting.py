@@ -13,7 +13,7 @@ import msgspec
 from idunno.base.errors import Conflict, IdunnoError, PermissionDenied
 from idunno.base.text import some_of
 from idunno.client.connection.base import Base, new_request
-from idunno.client.serving.stored import entry_with_env, own_settings, serving_version
+from idunno.client.serving.stored import own_settings, serving_version
 from idunno.features.config.api import SET_CONFIG, ChangeConfig
 from idunno.features.config.client import config_of, has_lasting_deploys
 from idunno.features.secrets import api
@@ -24,6 +24,7 @@ from idunno.models.hosted.config import NO_CONFIG, ModelConfig, entries, joined,
 from idunno.models.kinds import FoundModel, kind
 from idunno.models.kinds.files import made_file
 from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.launch import entry_with_env
 from idunno.planner.runs.options import ProjectOptions
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion, StoredModel
 from idunno.wire.calls import Empty
