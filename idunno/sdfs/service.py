@@ -33,7 +33,7 @@ from idunno.base.times import iso_time
 from idunno.coordinator.machine_snapshots import Fetch
 from idunno.coordinator.ports import Coordination
 from idunno.coordinator.state_machine import permissions
-from idunno.coordinator.state_machine.permissions.reading import may_read_block
+from idunno.coordinator.state_machine.reading import may_read_block
 from idunno.coordinator.state_machine.schema.commands import AbortPut, BeginPut, CommitPut, DeleteFile, PutSmall
 from idunno.coordinator.state_machine.schema.effects import BlocksFreed, Effect
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Block, VersionRecord

@@ -25,7 +25,6 @@ from idunno.consensus.core.voters import decode_voters, names_voters
 from idunno.coordinator.state_machine import (
     audit_rules,
     config_changes,
-    dataset_changes,
     domain_changes,
     file_changes,
     hand_over,
@@ -244,7 +243,6 @@ _APPLY: Final[Handlers] = {
     **model_changes.HANDLERS,
     **job_changes.HANDLERS,
     **reservations.HANDLERS,
-    **dataset_changes.HANDLERS,
     **ownership.HANDLERS,
     **hand_over.HANDLERS,
     **config_changes.HANDLERS,

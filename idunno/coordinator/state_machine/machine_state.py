@@ -13,12 +13,10 @@ from idunno.coordinator.state_machine.schema.applications import Applications
 from idunno.coordinator.state_machine.schema.configs import ConfigRecord, ConfigTable
 from idunno.coordinator.state_machine.schema.domains import DomainTable
 from idunno.coordinator.state_machine.schema.names import (
-    SIGNATURES,
     description_name,
     is_of_volume,
     job_of,
     model_of,
-    model_of_signature,
 )
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, Block, ModelRecord, VersionRecord
 from idunno.coordinator.state_machine.schema.results import Done
@@ -36,6 +34,7 @@ from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.coordinator.state_machine.state.secrets import SecretTable
 from idunno.coordinator.state_machine.state.shares import Shares
 from idunno.models.hosted.config import NO_CONFIG
+from idunno.models.signature import SIGNATURES
 from idunno.wire.calls import Actor
 
 
@@ -220,6 +219,11 @@ def audience_of(name: str, owner: str) -> Audience:
     if name.startswith(SIGNATURES):
         return MODEL, model_of_signature(name)
     return EVERYBODY if name == description_name(model) else (USER, owner)
+
+
+def model_of_signature(name: str) -> str:
+    """The model whose signature the file `name` is."""
+    return name.removeprefix(SIGNATURES).partition("/")[0]
 
 
 def stored_blocks(record: VersionRecord) -> tuple[Block, ...]:

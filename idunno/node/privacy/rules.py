@@ -11,14 +11,15 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from idunno.base.errors import NotReady, PermissionDenied
-from idunno.coordinator.state_machine.machine_state import MachineState
-from idunno.coordinator.state_machine.permissions import reading
-from idunno.coordinator.state_machine.schema.names import SIGNATURES, model_of_signature
+from idunno.coordinator.state_machine import reading
+from idunno.coordinator.state_machine.machine_state import MachineState, model_of_signature
 from idunno.features.execution.api import ModelParts
 from idunno.models import signature as signatures
+from idunno.models.signature import SIGNATURES
 from idunno.node.privacy import views
 from idunno.node.privacy.views import Viewer
 from idunno.node.services.attention import shortened
+from idunno.scheduler.api.applications import APPLICATION_STATS
 from idunno.scheduler.api.processes import ProcessEnds
 from idunno.sdfs.client.file_calls import REQUEST_S
 from idunno.sdfs.client.file_client import FileClient, appending_to
@@ -42,11 +43,11 @@ NAMES_AND_STATES: Final = frozenset(
     """
     cluster.clock cluster.member-events cluster.members cluster.upgrade-check coordinator.read-index
     node.http node.metrics node.stop-state sdfs.repair workers.deal routes.spread owner.ls network.check
-    file.store file.trash stats.assignments stats.rates stats.times application.figures domain.hosts
+    file.store file.trash stats.assignments stats.rates stats.times domain.hosts
     model.check-image-room model.check-needs model.container-workers model.devices model.footprints
     dashboard.link dashboard.sign-in dashboard.who
     """.split()  # noqa: SIM905
-)
+) | {APPLICATION_STATS.name}
 """Their responses are the same for everybody."""
 
 CHECKED_BY_HANDLER: Final = frozenset(

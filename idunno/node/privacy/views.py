@@ -7,8 +7,8 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from idunno.coordinator.api import Attention, StatusResponse
+from idunno.coordinator.state_machine import reading
 from idunno.coordinator.state_machine.machine_state import MachineState
-from idunno.coordinator.state_machine.permissions import reading
 from idunno.coordinator.state_machine.schema.team_commands import USER
 from idunno.features.config.api import StoredConfig
 from idunno.features.streams.api import StreamInfo, StreamList

@@ -28,7 +28,7 @@ from idunno.coordinator.api import (
 from idunno.coordinator.messages import KNOWN_MEMBERS, KnownMembers
 from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.coordinator.state_machine.permissions.reading import sees_all
+from idunno.coordinator.state_machine.reading import sees_all
 from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.coordinator.state_machine.schema.records import ModelRecord
 from idunno.features.canary.service import rolled_back

@@ -19,7 +19,7 @@ from idunno.base.errors import InvalidArgument, NotReady, PermissionDenied
 from idunno.base.ids import application_named, begun_by
 from idunno.coordinator.state_machine import job_targets
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.coordinator.state_machine.permissions.reading import sees_all
+from idunno.coordinator.state_machine.reading import sees_all
 from idunno.coordinator.state_machine.schema.commands import SINCE, CancelJob, ForgetJob, SubmitJob, SubmitRequest
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import JobRecord, TaskRecord

@@ -16,7 +16,7 @@ from idunno.base.ids import BlockId, NodeId
 from idunno.base.times import iso_time
 from idunno.coordinator.ports import Coordination
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.coordinator.state_machine.permissions.reading import check_read, may_read
+from idunno.coordinator.state_machine.reading import check_read, may_read
 from idunno.coordinator.state_machine.schema.names import SYSTEM, input_of
 from idunno.coordinator.state_machine.schema.records import Block, NodeRecord, VersionRecord
 from idunno.coordinator.state_machine.state.namespace import Namespace

@@ -17,7 +17,6 @@ ACCURACY: Final = f"{SYSTEM}accuracy/"
 may read them."""
 SCHEDULES: Final = f"{SYSTEM}schedules/"
 """Nodes write here from state machine version 7 on. Only admins may read these files."""
-SIGNATURES: Final = f"{SYSTEM}contracts/"
 PRIVATE_SINCE: Final = 9
 """The state machine version that brought `private_directory`."""
 REQUEST_BYTES_MAX: Final = 128
@@ -118,11 +117,6 @@ def model_of(name: str) -> str | None:
     """The model to which the file `name` belongs; None if it is not a file of a model."""
     parts = name.split("/")
     return parts[2] if len(parts) >= 5 and parts[:2] == [".idunno", "models"] else None
-
-
-def model_of_signature(name: str) -> str:
-    """The model whose signature the file `name` is."""
-    return name.removeprefix(SIGNATURES).partition("/")[0]
 
 
 def input_of(name: str) -> str | None:

@@ -16,7 +16,7 @@ import msgspec
 from msgspec.structs import replace
 
 from idunno.coordinator.api import Member, active
-from idunno.coordinator.state_machine.permissions.reading import owns
+from idunno.coordinator.state_machine.reading import owns
 from idunno.features.dashboard.core.model_page import MODEL_PAGE, ModelPage, ProcessRow, RouteRow
 from idunno.features.dashboard.core.traffic import Traffic, day_charts, fine_charts
 from idunno.features.dashboard.service.history import History

@@ -19,7 +19,7 @@ from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
 from idunno.coordinator.api import STATUS, Member, Status, StatusResponse, active
 from idunno.coordinator.state_machine.permissions import owned_since
-from idunno.coordinator.state_machine.permissions.reading import has_private_errors, sees_all
+from idunno.coordinator.state_machine.reading import has_private_errors, sees_all
 from idunno.features.dashboard.api import WATCH, Viewer, Watch
 from idunno.features.dashboard.core.snapshot import (
     REQUESTS_SHOWN,

@@ -21,7 +21,7 @@ from idunno.base.errors import Conflict, NotFound, Unavailable
 from idunno.base.tasks import for_each
 from idunno.base.times import slow_link_s
 from idunno.coordinator.ports import Log
-from idunno.coordinator.state_machine.permissions import reading
+from idunno.coordinator.state_machine import reading
 from idunno.coordinator.state_machine.schema.records import Block, VersionRecord
 from idunno.coordinator.state_machine.state.namespace import Namespace
 from idunno.features.locations.core.messages import PAGE_FILES

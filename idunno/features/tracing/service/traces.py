@@ -20,7 +20,7 @@ import msgspec
 from idunno.base.errors import IdunnoError, InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import BEGINNING_MIN
 from idunno.coordinator.state_machine.permissions import owned_since
-from idunno.coordinator.state_machine.permissions.reading import sees_all
+from idunno.coordinator.state_machine.reading import sees_all
 from idunno.coordinator.state_machine.schema.records import JobRecord, target_of
 from idunno.features.tracing.api import JOIN_TRACE, TRACE, GetTrace, JoinTrace, Span, Trace
 from idunno.features.tracing.core.propagation import checked, is_sampled, long_id, parse_traceparent

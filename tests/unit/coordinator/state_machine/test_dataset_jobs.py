@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from idunno.base.errors import Conflict, InvalidArgument
-from idunno.coordinator.state_machine.dataset_changes import GIVEN_UP_MAX
-from idunno.coordinator.state_machine.permissions.reading import may_read
+from idunno.coordinator.state_machine.job_changes import GIVEN_UP_MAX
+from idunno.coordinator.state_machine.reading import may_read
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands as d
 from idunno.coordinator.state_machine.schema.names import SCHEDULES, manifest_file, splits_file

@@ -7,7 +7,7 @@ import pytest
 from idunno.base.errors import Conflict, InvalidArgument, NotFound, PermissionDenied
 from idunno.coordinator.alias_owners import check_aliases
 from idunno.coordinator.state_machine.ownership import code_owners, family, unaccepted_owners
-from idunno.coordinator.state_machine.permissions.reading import may_read, may_read_block
+from idunno.coordinator.state_machine.reading import may_read, may_read_block
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
 from idunno.coordinator.state_machine.schema.records import deployer_of

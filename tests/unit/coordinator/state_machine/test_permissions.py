@@ -11,7 +11,7 @@ from idunno.base.errors import Conflict, PermissionDenied
 from idunno.base.ids import NodeId
 from idunno.coordinator import api, messages
 from idunno.coordinator.state_machine import permissions
-from idunno.coordinator.state_machine.permissions.reading import may_read
+from idunno.coordinator.state_machine.reading import may_read
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import ModelFile

@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from idunno.coordinator.state_machine.permissions.reading import may_read, may_read_block
+from idunno.coordinator.state_machine.reading import may_read, may_read_block
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.names import tracking_name
 from idunno.features.accuracy.api import Tracking

@@ -5,7 +5,7 @@ import pytest
 from idunno.base.errors import Conflict, InvalidArgument, NotFound, NotReady, PermissionDenied
 from idunno.coordinator.owners import always_reserved
 from idunno.coordinator.state_machine.job_targets import resolve_name
-from idunno.coordinator.state_machine.permissions.reading import may_read, may_read_block
+from idunno.coordinator.state_machine.reading import may_read, may_read_block
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import volumes as v
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from idunno.base.errors import PermissionDenied
 from idunno.base.ids import APPLICATION_PREFIX, BlockId, application_named
-from idunno.coordinator.state_machine.machine_state import MachineState
+from idunno.coordinator.state_machine.machine_state import MachineState, model_of_signature
 from idunno.coordinator.state_machine.ownership import owner_of
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import variants
@@ -12,15 +12,14 @@ from idunno.coordinator.state_machine.schema.names import (
     ACCURACY,
     PRIVATE_SINCE,
     SCHEDULES,
-    SIGNATURES,
     SYSTEM,
     is_private,
     job_of,
     model_of,
-    model_of_signature,
 )
 from idunno.coordinator.state_machine.schema.team_commands import APPLICATION, FILE, JOB, MODEL, USER
 from idunno.coordinator.state_machine.state.block_references import EVERYBODY, Audience
+from idunno.models.signature import SIGNATURES
 from idunno.wire.calls import Actor, Role
 
 

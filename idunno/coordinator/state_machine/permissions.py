@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from idunno.base.errors import Conflict, PermissionDenied
 from idunno.base.ids import ENDPOINT, NodeId, check_file_name
 from idunno.coordinator.state_machine.ownership import creator, owner_of
-from idunno.coordinator.state_machine.permissions.reading import (
+from idunno.coordinator.state_machine.reading import (
     check_read,
     files_read,
     has_private_errors,
