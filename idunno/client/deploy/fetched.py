@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import AsyncExitStack
 from dataclasses import replace
 
+from idunno.base.errors import InvalidArgument
 from idunno.base.tasks import in_thread
 from idunno.client.connection.base import Base
 from idunno.client.deploy.checking import Checked
@@ -29,8 +30,12 @@ async def add_fetched(
             request.project.refuse_for(f"a model of kind {found.runtime}")
         listener.inform(f"a model of kind {found.runtime} downloads nothing, so it keeps no fetched files")
         return source
-    if request.project.fetches and not request.project.warm and await was_warmed(client, request.model):
-        listener.warn("warning: the last fetch had warm requests: repeat its `--warm`, or their downloads are dropped")
+    omits_warm = request.project.fetches and not (request.project.warm or request.project.reset or request.is_declared)
+    if omits_warm and await was_warmed(client, request.model):  # they may have credentials, so they are not stored
+        raise InvalidArgument(
+            "this fetch would drop the downloads of the last one's warm requests: repeat its `--warm`, or add "
+            "`--reset-options`"
+        )
 
     # These would slow other deploys.
     from idunno.client.containers.progress import Progress

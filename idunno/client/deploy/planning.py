@@ -91,7 +91,7 @@ async def plan_version(client: Base, request: DeployRequest, checked: Checked, s
     found = with_given(found, given)
     if (start := spec.launch.start) is not None:
         found = with_differences(found, start.differences, _stored_findings(source, start, given))
-    settings = None
+    settings: ModelConfig | None = None
     if not source.is_declared:
         project = replace(source.project, model=request.model)
         found, provisions, settings = await with_settings(client, project, found, checked.provisions, request.inherited)

@@ -35,20 +35,20 @@ def test_a_rollback_restores_the_old_weights_and_no_worker_asks_the_hub(tmp_path
     with Hub(tmp_path) as hub, Cluster(1) as cluster, idunno.connect(cluster.directory) as client:
         monkeypatch.setenv("HF_ENDPOINT", hub.url)
         could_reach_hub = {"env": {"HF_ENDPOINT": hub.url}, "network": [hub.server_port]}
-        told = []
-        for weights, warm in (("old", ['["a"]']), ("new", [])):
+        for weights in ("old", "new"):
             hub.commit("org/m", {"weights": weights.encode() * 500_000})
-            client.deploy("m", project, fetch=True, warm=warm, told=told.append, **could_reach_hub)
-            assert any("repeat its `--warm`" in line for line in told) == (not warm)
+            client.deploy("m", project, fetch=True, warm=['["a"]'], **could_reach_hub)
             assert client.predict("m", ["a"]).outputs == [weights]
         assert [method for method, path, _ in hub.requests if "/resolve/" in path].count("GET") == 2
+        with pytest.raises(idunno.InvalidArgument, match="repeat its `--warm`"):
+            client.deploy("m", project, fetch=True)
         hub.requests.clear()
 
         client.rollback("m")
         assert client.predict("m", ["a"]).outputs == ["old"]
         rows = pa.table({"text": ["a"]})
         assert client.predictor("m", local=True, sample=rows)(rows)["output"].to_pylist() == ["old"]
-        with log_in(cluster, "ada") as ada, pytest.raises(PermissionDenied, match="fetched files"):
+        with log_in(cluster, "ada") as ada, pytest.raises(PermissionDenied, match="private"):
             ada.predictor("m", local=True, trust=True)
         assert hub.requests == []
 

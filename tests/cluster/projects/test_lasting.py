@@ -91,6 +91,6 @@ def test_what_a_version_of_an_older_release_carries_becomes_settings(client, pro
 
 def test_a_training_keeps_the_entry_point_and_the_variables(client, project):
     client.deploy("m", project, api="score", env={"LIMIT": "1"})
-    project.with_name("train.py").write_text(f"open('model.py', 'w').write({MODEL!r})")
+    project.with_name("train.py").write_text(f"open('m.py', 'w').write({MODEL!r})")
     assert client.train("m", project.with_name("train.py")).state == "success"
     assert values(client) == ["1", None, None]
