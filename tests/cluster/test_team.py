@@ -115,7 +115,7 @@ def test_an_export_has_the_tracking_and_names_the_rest(team, tmp_path):
     assert tomllib.loads(text)["models"]["iris"]["track"] == {"task": "classification", "days": 9}
     comments = [line for line in text.splitlines() if line.startswith("#") and "iris" in line]
     assert all(any(word in line for line in comments) for word in ("alice", "canary", "accuracy"))
-    assert "track" not in tomllib.loads(team.bob.export())["models"]["iris"]
+    assert "models" not in tomllib.loads(team.bob.export())
     assert team.admin.apply(file) == []
     team.alice.untrack("iris")
     assert [change.kind for change in team.admin.apply(file)] == ["tracking"]
