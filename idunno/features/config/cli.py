@@ -129,7 +129,7 @@ def config(model: str, yes: bool, **options: Unpack[_Changes]) -> None:
     """Show or change the settings of the model NAME, which outlast its deploys.
 
     They can be set before the first deploy. A change restarts the processes in turn, and the
-    command waits for that. A flag of `deploy` overrides a setting for that version.
+    command waits for that. The variables, secrets and ports of `deploy` are settings too.
 
     This does not configure a node: see `idunno docs node-toml`.
     """

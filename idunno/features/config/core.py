@@ -1,4 +1,4 @@
-"""Which of a model's settings apply: flags override the name's, which override model.toml."""
+"""Which of a model's settings apply: a version's own, then the name's, then model.toml."""
 
 from __future__ import annotations
 

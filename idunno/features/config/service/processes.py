@@ -133,7 +133,7 @@ class ClusterSettings(SettingsSource):
 
     def _secrets_of(self, version: ModelRecord) -> dict[str, SecretRecord]:
         of_name = {record.name: record for record in self._name_secrets(version)}
-        return of_name | self._node.machine.secrets.by_variable(version) if runs_code(version.runtime) else {}
+        return of_name | self._node.machine.secrets.by_variable(version)
 
     def _check_confined(self, version: ModelRecord) -> None:
         """A variable can make an admin's code run other code. Raises ModelFailed."""
