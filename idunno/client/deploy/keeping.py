@@ -6,7 +6,7 @@ import asyncio
 import os
 import re
 import shlex
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from dataclasses import fields, replace
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -34,7 +34,7 @@ from idunno.models.kinds.upstream import starts_model
 from idunno.models.known.credentials import redacted
 from idunno.models.requirements.python_choice import PythonChoice
 from idunno.models.requirements.stored import StoredRequirements
-from idunno.planner.runs.options import ProjectOptions, recorded_options
+from idunno.planner.runs.options import ProjectOptions, model_flags, recorded_options
 from idunno.scheduler.api.applications import StoredModel
 
 _IMAGE_OPTION: Final = re.compile(rb'image = "([\w-]+)"\n')
@@ -250,18 +250,9 @@ def _note(given: DeployRequest, kept: DeployRequest, serving: StoredModel) -> st
     return f"{kept.model} keeps {' and '.join(parts)} of version {serving.settings.version}; {how} ends that"
 
 
-def _flags(request: DeployRequest) -> Iterator[tuple[str, ...]]:
-    single = {
-        "--api": request.api,
-        "--task": request.choices.task,
-        "--quantize": request.choices.quantize,
-        **dict(zip(("--workers", "--min-workers", "--max-workers"), request.counts, strict=True)),
-        "--batch-size": request.batch_size,
-        "--weight": request.weight != 1 and request.weight,
-    }
-    yield from ((flag, str(value)) for flag, value in single.items() if value)
-    yield from (("--option", f"{name}={value}") for name, value in request.choices.options.items())
-    yield from request.project.flags()
+def _flags(request: DeployRequest) -> list[tuple[str, ...]]:
+    of_model = model_flags(request.api, request.choices, request.counts, request.batch_size, request.weight)
+    return [*of_model, *request.project.flags()]
 
 
 def check_kept_model(kept: ProjectOptions, old: Launch) -> None:

@@ -18,6 +18,7 @@ from idunno.models.hosted.access import NO_ACCESS, Access
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.containers import ARGUMENTS, RELEASE, Container, flag_words, own_architecture
 from idunno.models.hosted.needs import ANY_NODE, GPU, Needs, StatedNeeds
+from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.hosted.sizes import exact_size
 from idunno.models.kinds.repositories import Choices
 from idunno.models.known.credentials import is_credential
@@ -51,6 +52,18 @@ def arguments_last(flags: Sequence[tuple[str, ...]]) -> list[tuple[str, ...]]:
 def flag_name(flag: str) -> str:
     """What a sentence calls it."""
     return "an argument after `--`" if flag == ARGUMENTS else flag
+
+
+def model_flags(
+    api: str, choices: Choices, counts: WorkerCounts, batch_size: int | None, weight: float | None
+) -> list[tuple[str, ...]]:
+    """Those of these options that are not defaults, as on the command line."""
+    single = {"--api": api, "--task": choices.task, "--quantize": choices.quantize, "--batch-size": batch_size}
+    numbers = zip(
+        ("--workers", "--min-workers", "--max-workers", "--weight"), (*counts, weight != 1 and weight), strict=True
+    )
+    options = (("--option", f"{name}={value}") for name, value in choices.options.items())
+    return [(flag, str(value)) for flag, value in (*single.items(), *numbers, *options) if value]
 
 
 @dataclass(frozen=True, slots=True)
