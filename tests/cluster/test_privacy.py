@@ -29,6 +29,7 @@ print("{MARK}", flush=True)
 def predict(batch: list[dict]):
     return [row["name"].upper().lower() if row["name"] != "bad" else int("{MARK}") for row in batch]
 """
+FICKLE = f"def predict(batch: list[dict]):\n    raise ValueError(batch[0]['name'].replace('x', '{MARK}'))"
 BROKEN = f"raise RuntimeError('{MARK}')\ndef predict(batch: list[dict]): ..."
 
 
@@ -67,6 +68,12 @@ def team(tmp_path_factory):
         ada.add_schedule("yearly", "shop", "sdfs:pay/", output="sdfs:yearly/", cron="@yearly")
         with pytest.raises(idunno.ModelFailed):
             ada.train("trained", folder / "broken" / "model.py")
+        ada.deploy("fickle", folder_with(folder / "fickle", model_py=FICKLE))
+        with pytest.raises(idunno.ModelFailed, match=MARK):
+            ada.deploy("fickle", folder / "broken")
+        cluster.failed = ada.infer("fickle", [{"name": "x"}])
+        with pytest.raises(IdunnoError):
+            cluster.failed.wait()
         ada.set_application("front", ["broken"])
         ada.share(all_of="ada", user="cy")
         yield cluster
@@ -77,7 +84,7 @@ def subjects(team):
     with idunno.connect(str(team.directory)) as admin:
         names = [one.name for one in admin.ls("", system=True)]
         blocks = [block.block for name in names for block in admin.stat(name).blocks]
-    models, jobs = ["shop", "broken"], [team.job, team.dataset]
+    models, jobs = ["shop", "broken"], [team.job, team.dataset, team.failed.id]
     return {
         "model": models,
         "job": jobs,
@@ -158,12 +165,12 @@ def test_a_co_owner_gets_the_details(team, monkeypatch):
 @pytest.mark.parametrize("user", ["bob", "rea"])
 def test_no_call_tells_others_anything_private(team, user, monkeypatch):
     assert telling_calls(team, user, open_methods().values(), monkeypatch) == set()
-    assert {one.model for one in team.ada.models()} == {"shop", "broken"}
+    assert {one.model for one in team.ada.models()} == {"shop", "broken", "fickle"}
 
 
 def test_others_see_names_and_states_and_call_a_model(team, monkeypatch):
     bob = team.bob
-    assert {one.model: one.state for one in bob.models()} == {"shop": "deployed", "broken": "failed"}
+    assert {(one.model, one.state) for one in bob.models()} >= {("shop", "deployed"), ("broken", "failed")}
     assert [one.name for one in bob.ls("pay/")] == ["pay/large.csv", "pay/small.csv"]
     assert bob.predict("shop", [{"name": "x"}]).outputs == ["x"]
     assert [one["output"] for one in bob.infer("shop", [{"name": "y"}]).results()] == ["y"]
@@ -190,3 +197,34 @@ def test_a_shared_prefix_opens_its_files_and_no_others(team, tmp_path):
     ada.unshare("team/", user="bob")
     with pytest.raises(PermissionDenied):
         bob.stat("team/in/table.csv")
+
+
+def test_a_failed_deploy_does_not_hide_why_a_callers_own_job_has_failed(team):
+    job = team.bob.infer("fickle", [{"name": "bobs own row"}])
+    with pytest.raises(IdunnoError, match="bobs own row"):
+        job.wait()
+    assert "can see why" not in team.bob.explain(job.id).waits_for
+
+
+def test_a_co_owner_of_all_finds_and_forgets_jobs(team):
+    job = team.ada.infer("shop", [{"name": "x"}]).wait().job
+    assert job in [one.job for one in team.cy.jobs(all=True)]
+    assert team.cy.explain(job[:8]).what
+    with pytest.raises(PermissionDenied):
+        team.bob.forget(job)
+    team.cy.forget(job)
+
+
+def test_a_schedule_is_not_accepted_by_a_user_who_cannot_read_its_input(team):
+    team.ada.share(schedule="yearly", user="bob")
+    with pytest.raises(PermissionDenied, match="owner share pay/ --with bob"):
+        team.bob.accept_schedule("yearly")
+    team.ada.unshare(schedule="yearly", user="bob")
+
+
+def test_a_name_changes_hands_without_its_signatures(team, tmp_path):
+    team.ada.deploy("passing", folder_with(tmp_path / "passing", model_py=MODEL))
+    with idunno.connect(str(team.directory)) as admin:
+        assert admin.ls(".idunno/contracts/passing/")
+        team.ada.undeploy("passing")
+        assert not admin.ls(".idunno/contracts/passing/")

@@ -32,7 +32,7 @@ from idunno.coordinator.state_machine.state.recent_requests import RecentRequest
 from idunno.coordinator.state_machine.state.registry import Registry
 from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.coordinator.state_machine.state.secrets import SecretTable
-from idunno.coordinator.state_machine.state.shares import Shares
+from idunno.coordinator.state_machine.state.shares import PREFIXES_SINCE, Shares
 from idunno.models.hosted.config import NO_CONFIG
 from idunno.models.signature import SIGNATURES
 from idunno.wire.calls import Actor
@@ -189,7 +189,10 @@ class MachineState:
                 self.registry.start_over(record, self.roster.name)
 
     def forget_name(self, model: str) -> None:
-        """Delete the settings and shares of a name that has no version."""
+        """Delete the settings and shares of a name that has no version, and its signatures, whose
+        examples the name's next owner could read."""
+        if self.roster.machine_version >= PREFIXES_SINCE:
+            self.remove_files(self.namespace.below(f"{SIGNATURES}{model}/"))
         self.secrets.forget_name(model, self.configs.of(model))
         self.configs.put(ConfigRecord(model, NO_CONFIG))
         self.shares.forget(MODEL, model)

@@ -45,6 +45,7 @@ from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret
 from idunno.coordinator.state_machine.schema.team_commands import (
     APPLICATION,
     FILE,
+    JOB,
     MODEL,
     RecordChange,
     Share,
@@ -372,7 +373,9 @@ def _check_job(
     command: c.CancelJob | c.ForgetJob | retention_commands.RetainJob, actor: Actor, machine: ClusterStateMachine
 ) -> None:
     job = machine.ledger.find(command.job)
-    if job is not None:
+    if machine.roster.machine_version >= PREFIXES_SINCE:
+        _check_shared(JOB, command.job, actor, machine, "leave it alone")
+    elif job is not None:
         _check_owner(f"job {command.job}", job.client, actor, "leave it alone")
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from idunno.base.errors import PermissionDenied
 from idunno.base.ids import APPLICATION_PREFIX, BlockId, application_named
 from idunno.coordinator.state_machine.machine_state import MachineState, model_of_signature
@@ -17,10 +19,15 @@ from idunno.coordinator.state_machine.schema.names import (
     job_of,
     model_of,
 )
+from idunno.coordinator.state_machine.schema.records import ModelRecord, versions_of
 from idunno.coordinator.state_machine.schema.team_commands import APPLICATION, FILE, JOB, MODEL, USER
 from idunno.coordinator.state_machine.state.block_references import EVERYBODY, Audience
+from idunno.coordinator.state_machine.state.ledger import FINISHED
 from idunno.models.signature import SIGNATURES
 from idunno.wire.calls import Actor, Role
+
+FILES_CHECKED: Final = 1_000
+HIDDEN: Final = "a setup of {} has failed: only its owners and admins can see why"
 
 
 def owns(machine: MachineState, actor: Actor, name: str) -> bool:
@@ -46,19 +53,23 @@ def sees(machine: MachineState, actor: Actor, model: str) -> bool:
 def has_private_errors(machine: MachineState, actor: Actor, name: str) -> bool:
     """Whether the reasons of this model or application may quote an error of another's code."""
     application = machine.applications.find(name.removeprefix(APPLICATION_PREFIX))
-    return any(
-        _has_errors(machine, model) and not sees(machine, actor, model)
-        for model in {name, *(variant.model for variant in variants(application))}
-    )
+    models = {name, *(variant.model for variant in variants(application))}
+    return any(_hides_errors(machine, actor, one) for model in models for one in machine.registry.versions(model))
 
 
-def _has_errors(machine: MachineState, model: str) -> bool:
-    versions = machine.registry.versions(model)
-    return (
-        any(one.failures or one.state == "failed" for one in versions)
-        or any(worker.error for one in versions for worker in one.workers)
-        or any(replica.error for replica in machine.registry.replicas(model))
-    )
+def waits_on_private_error(machine: MachineState, actor: Actor, job: str) -> bool:
+    """Whether the job's reason may quote such an error. A finished job's is about its rows."""
+    record = machine.ledger.find(job)
+    if record is None or record.state in FINISHED:
+        return False
+    versions = (machine.registry.version(*key) or machine.registry.find(key[0]) for key in versions_of(record))
+    return any(_hides_errors(machine, actor, one) for one in versions if one is not None)
+
+
+def _hides_errors(machine: MachineState, actor: Actor, version: ModelRecord) -> bool:
+    errors = [one.error for one in version.workers] + [one.error for one in machine.registry.replicas(version.model)]
+    has_errors = bool(version.failures) or version.state == "failed" or any(errors)
+    return has_errors and not sees(machine, actor, version.model)
 
 
 def may_read(name: str, actor: Actor, machine: MachineState) -> bool:
@@ -110,6 +121,13 @@ def check_read(name: str, actor: Actor, machine: MachineState) -> None:
     """Raises PermissionDenied unless `may_read`."""
     if not may_read(name, actor, machine):
         raise unreadable(name, actor, machine)
+
+
+def check_some_readable(path: str, actor: Actor, machine: MachineState) -> None:
+    """Refuse a file, or a folder of only others' files, before a run has to fail on it."""
+    names, has_more = machine.namespace.names(f"{path}/", "", FILES_CHECKED)
+    if not has_more and not any(may_read(name, actor, machine) for name in names):
+        check_read(names[0] if names else path, actor, machine)
 
 
 def unreadable(name: str, actor: Actor, machine: MachineState) -> PermissionDenied:

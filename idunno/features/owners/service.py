@@ -110,6 +110,7 @@ class OwnerService:
         objects = [pair for pair in selection.objects if pair[0] != SCHEDULE]
         warnings = list(core.of_transfer(self._node.machine, selection.names(MODEL), owner, to, call.actor))
         await transfer(self._node.cluster, call.actor, objects, owner, to)
+        files = await self._transfer_files(call, owner, to) if is_all else 0  # schedules need their inputs
         warnings += [await self._schedules.transfer(call, name, owner, to) for name in selection.names(SCHEDULE)]
         await self._node.cluster.read(left_s(call))
         if not is_all:
@@ -117,16 +118,7 @@ class OwnerService:
         if hand_over.moves_access(self._node.machine, call.actor):
             warnings += await self._keep_lent_versions(call, owner, to)
         lent = await self._schedules.running_as(owner)
-        # A run can replace only its own user's results. They follow when the schedule is accepted.
-        outputs = tuple(settings.spec.dataset.output for settings in lent)
-        files = await transfer_files(
-            self._node.cluster,
-            call.actor,
-            "",
-            owner,
-            to,
-            lambda name: not ((SDFS + name).startswith(outputs) and is_output_name(name)),
-        )
+        files += await self._transfer_files(call, owner, to)
         if not (
             files or warnings or selection.objects or self._node.machine.roster.user(owner) or owner.endswith("@local")
         ):
@@ -135,6 +127,15 @@ class OwnerService:
             _still_runs(settings) for settings in lent if (SCHEDULE, settings.spec.name) not in selection.objects
         ]
         return selection.result([*filter(None, warnings), *self._left_with(owner)], files)
+
+    async def _transfer_files(self, call: Call[ChangeOwner], owner: str, to: str) -> int:
+        # A run can replace only its own user's results. They follow when the schedule is accepted.
+        outputs = tuple(settings.spec.dataset.output for settings in await self._schedules.running_as(owner))
+
+        def moves(name: str) -> bool:
+            return not ((SDFS + name).startswith(outputs) and is_output_name(name))
+
+        return await transfer_files(self._node.cluster, call.actor, "", owner, to, moves)
 
     async def _keep_lent_versions(self, call: Call[ChangeOwner], deployer: str, to: str) -> list[str]:
         """Prepare the versions that a leaving user has deployed for others. Returns warnings."""

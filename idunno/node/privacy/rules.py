@@ -65,7 +65,7 @@ CHECKED_BY_HANDLER: Final = frozenset(
     model.set-reference model.set-rule model.set-stopped model.setup model.stops model.try-load model.undeploy
     owner.share owner.transfer owner.unshare
     schedule.accept schedule.add schedule.ls schedule.pause schedule.remove schedule.resume schedule.run
-    secret.ls secret.restarts secret.rm secret.seal secret.set
+    secret.ls secret.restarts secret.rm secret.seal secret.set stats.explain
     token.ls token.new-http token.new-limited token.revoke
     training.cancel training.convert training.submit
     volume.copy volume.delete volume.delete-copy volume.get volume.list volume.move volume.path-change
@@ -163,7 +163,6 @@ RULES: Final[dict[str, Rule]] = {
     "model.process-ends": _for_owners(lambda _: ProcessEnds([])),
     "model.stored": _for_owners(),
     "model.versions": _for_owners(views.versions),
-    "stats.explain": _shown(views.explanation),
     "stream.ls": _shown(views.streams),
     "training.get": _shown(views.training),
     "training.ls": _shown(views.trainings),

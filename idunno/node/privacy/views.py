@@ -15,10 +15,9 @@ from idunno.features.streams.api import StreamInfo, StreamList
 from idunno.features.training.api import TrainingResponse, Trainings
 from idunno.models.signature import Signature
 from idunno.scheduler.api.applications import Applications
-from idunno.scheduler.api.calls import Explanation, JobInfo, Jobs, ModelInfo, Models, Outputs, Versions
-from idunno.wire.calls import Actor
+from idunno.scheduler.api.calls import JobInfo, Jobs, ModelInfo, Models, Outputs, Versions
+from idunno.wire.calls import Actor, Role
 
-HIDDEN: Final = "only its owners and admins can see why"
 SETTINGS_OF_CALLERS: Final = frozenset({"request_timeout", "hosts", "public"})
 """They say where to call a model, and how long to wait."""
 
@@ -37,7 +36,7 @@ class Viewer(NamedTuple):
     def reason(self, model: str, reason: str) -> str:
         """Why a model or application waits, unless that may quote an error of another's code."""
         is_private = reason and reading.has_private_errors(self.machine, self.actor, model)
-        return f"a setup of {model} has failed: {HIDDEN}" if is_private else reason
+        return reading.HIDDEN.format(model) if is_private else reason
 
 
 def model(viewer: Viewer, info: ModelInfo) -> ModelInfo:
@@ -79,7 +78,8 @@ def applications(viewer: Viewer, page: Applications) -> Applications:
 
 def job(viewer: Viewer, info: JobInfo) -> JobInfo:
     if viewer.shares(info.client):
-        return replace(info, reason=viewer.reason(info.model, info.reason))
+        is_private = info.reason and reading.waits_on_private_error(viewer.machine, viewer.actor, info.job)
+        return replace(info, reason=reading.HIDDEN.format(info.model)) if is_private else info
     return replace(info, reason="", note="", dataset=info.dataset and replace(info.dataset, input="", output=""))
 
 
@@ -92,21 +92,17 @@ def outputs(viewer: Viewer, found: Outputs) -> Outputs:
 
 
 def training(viewer: Viewer, found: TrainingResponse) -> TrainingResponse:
-    info = found.info
-    return found if viewer.shares(info.owner) else TrainingResponse(replace(info, reason=""))
+    """The handler gives users only what they own or co-own."""
+    return found if viewer.actor.role is Role.USER else TrainingResponse(replace(found.info, reason=""))
 
 
 def trainings(viewer: Viewer, listed: Trainings) -> Trainings:
     return Trainings([training(viewer, TrainingResponse(info)).info for info in listed.trainings])
 
 
-def explanation(viewer: Viewer, found: Explanation) -> Explanation:
-    return replace(found, waits_for=viewer.reason(found.what, found.waits_for))
-
-
 def attention(viewer: Viewer, entry: Attention) -> Attention:
-    """Titles and commands hold only names. The entries of schedules are made for their viewer."""
-    is_private = entry.stream or (entry.model and not viewer.sees(entry.model))
+    """Titles and commands hold only names. Entries about runs are made for their viewer."""
+    is_private = entry.stream or (entry.model and entry.kind != "dataset" and not viewer.sees(entry.model))
     return replace(entry, why="") if is_private else entry
 
 

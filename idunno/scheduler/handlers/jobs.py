@@ -1,6 +1,7 @@
 # Handlers for calls about jobs.
 #
-# Rule 1: A job belongs to its client. Other users do not see it; admins and readers see all jobs.
+# Rule 1: A job belongs to its client, and to the co-owners of all that the client owns. Other users
+#         do not see it. Admins see all jobs, and readers their states.
 # Rule 2: An id prefix is enough to read a job. A call that changes a job needs the full id, so that
 #         a retry refers to the same job.
 # Rule 3: Only the leader knows which tasks are running and what a job waits for, so such calls are
@@ -8,8 +9,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from heapq import merge
 from typing import Any, Final
 
 import msgspec
@@ -180,12 +182,14 @@ class JobCalls(Handlers):
 
     async def jobs(self, call: Call[ListJobs]) -> Jobs:
         request, actor = call.request, call.actor
-        if request.all and actor.role is Role.USER:
-            raise PermissionDenied(f"{actor.name} may see only the jobs of {actor.name}; ask an admin for all")
 
         async def here(call: Call[ListJobs], timeout_s: float) -> Jobs:
             machine = await self._cluster.read(timeout_s)
-            newest = machine.ledger.listed(JOBS_SHOWN + 1, None if request.all else actor.name)
+            clients = _clients(machine, actor) if request.all else [actor.name]
+            if request.all and clients == [actor.name]:
+                raise PermissionDenied(f"{actor.name} may see only the jobs of {actor.name}; ask an admin for all")
+            lists = (machine.ledger.listed(JOBS_SHOWN + 1, client) for client in clients)
+            newest = list(merge(*lists, key=lambda job: machine.ledger.job(job).submitted_ms))
             shown, rows = newest[-JOBS_SHOWN:], list[JobInfo]()
             for first in range(0, len(shown), JOBS_SLICE):
                 if first:
@@ -194,7 +198,7 @@ class JobCalls(Handlers):
                 work, now_ms = Work(machine, self._require_leader().dispatch), self._machine_ms()
                 # Since the earlier rows were made, a job may have been forgotten, and its id may
                 # belong to another client.
-                theirs = [r for r in found if r is not None and (request.all or r.client == actor.name)]
+                theirs = [r for r in found if r is not None and (None in clients or r.client in clients)]
                 rows += [_truncated(job_info(machine, record, work, now_ms)) for record in theirs]
             return Jobs(rows, more=len(newest) > JOBS_SHOWN)
 
@@ -309,7 +313,12 @@ def owned(machine: ClusterStateMachine, job: str, actor: Actor) -> JobRecord:
 
 def job_ids(machine: ClusterStateMachine, actor: Actor) -> list[str]:
     """The ids of the newest jobs that `actor` may see, for matching an id prefix."""
-    return machine.ledger.newest(JOBS_NAMED, actor.name if actor.role is Role.USER else None)
+    return [job for client in _clients(machine, actor) for job in machine.ledger.newest(JOBS_NAMED, client)]
+
+
+def _clients(machine: ClusterStateMachine, actor: Actor) -> Sequence[str | None]:
+    """Those whose jobs `actor` may see. None stands for all."""
+    return [actor.name, *machine.shares.sharing_all_with(actor.name)] if actor.role is Role.USER else [None]
 
 
 def _stable(info: JobInfo) -> JobInfo:

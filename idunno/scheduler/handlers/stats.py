@@ -10,7 +10,8 @@ from idunno.base.ids import NodeId, begun_by
 from idunno.base.latency import mean_s, percentile_s, std_s
 from idunno.base.times import iso_time
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.coordinator.state_machine.schema.records import NodeRecord
+from idunno.coordinator.state_machine.reading import HIDDEN, has_private_errors, waits_on_private_error
+from idunno.coordinator.state_machine.schema.records import NodeRecord, target_of
 from idunno.coordinator.views import paused
 from idunno.scheduler.api.calls import (
     ASSIGNMENTS,
@@ -36,7 +37,7 @@ from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.queues import PLAN
 from idunno.scheduler.core.dispatch.turn_length import fair_window_ms
 from idunno.scheduler.handlers.base import Handlers
-from idunno.scheduler.handlers.jobs import job_ids, visible
+from idunno.scheduler.handlers.jobs import job_ids, owned
 from idunno.scheduler.leader.leader import SchedulerLeader
 from idunno.scheduler.state.loaded_models import loaded_on, waits_for_memory
 from idunno.scheduler.state.views import Work, describe_next, describe_pause, job_waits_for, model_info, model_waits_for
@@ -132,8 +133,11 @@ class StatsCalls(Handlers):
         machine = await self._cluster.read(timeout_s)
         leading = self._require_leader()
         key, waits_for = subject(machine, leading.dispatch, what, actor, self._compare(machine, leading).spread)
+        job = machine.ledger.find(key)
+        if waits_for and (waits_on_private_error if job else has_private_errors)(machine, actor, key):
+            waits_for = HIDDEN.format(target_of(job) if job else key)
         # Errors about a node or model may hold other users' data; those of one's job do not.
-        errors = actor.may(Role.ADMIN) or machine.ledger.find(key) is not None
+        errors = actor.may(Role.ADMIN) or job is not None
         rows = [
             Decision(
                 iso_time(d.at_ms),
@@ -167,7 +171,7 @@ def subject(
     Raises NotFound, PermissionDenied, InvalidArgument when several ids begin with `what`.
     """
     if machine.ledger.find(what) is not None:
-        record = visible(machine, what, actor)
+        record = owned(machine, what, actor)
         return what, job_waits_for(machine, record, Work(machine, dispatch)) or (
             record.reason if record.finished_ms else ""
         )

@@ -67,6 +67,9 @@ class Shares:
         """Those that are shared with the user by name."""
         return sorted(record.name for record in self.records() if record.kind == MODEL and user in record.users)
 
+    def sharing_all_with(self, user: str) -> list[str]:
+        return [record.name for record in self.records() if record.kind == USER and user in record.users]
+
     def allows(self, actor: Actor, kind: str, name: str, owner: str) -> bool:
         """Whether the actor has the owner's rights."""
         return actor.name == owner or actor.may(Role.ADMIN) or actor.name in self.co_owners(kind, name, owner)

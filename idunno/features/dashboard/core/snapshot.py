@@ -249,7 +249,7 @@ def seen_by(
     states. Users see only their own jobs, and a viewer without a name sees none.
 
     `owned`: from `owned_since`. `sees_models`: no model's errors are hidden from the viewer.
-    `broken`: the models and applications whose jobs may quote the setup error of another's code.
+    `broken`: the jobs whose reasons may quote the setup error of another's code.
     """
     if not actor.may(Role.ADMIN):
         snapshot = _with_own_errors(actor, _with_own_jobs(actor, snapshot, broken), sees_models=sees_models)
@@ -267,12 +267,12 @@ def _with_own_jobs(actor: Actor, snapshot: Snapshot, broken: Container[str]) -> 
         if actor.role is Role.READER:
             return list(map(_state_of_job, rows)) if actor.name else []
         own = (row for row in rows if row.client == actor.name)
-        return [replace(row, reason="", failures=[]) if row.model in broken else row for row in own]
+        return [replace(row, reason="") if row.job in broken else row for row in own]
 
     jobs = shown(snapshot.jobs)
     listed = {job.job for job in jobs}
     tasks = [task for task in snapshot.tasks if task.job in listed or (actor.name and actor.role is Role.READER)]
-    explained = {job.job for job in jobs if job.client == actor.name and job.model not in broken}
+    explained = {job.job for job in jobs if job.client == actor.name}
     tasks = [replace(task, reason="failed") if task.reason and task.job not in explained else task for task in tasks]
     return replace(snapshot, jobs=jobs, runs=shown(snapshot.runs), tasks=tasks)
 

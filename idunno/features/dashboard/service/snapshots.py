@@ -19,7 +19,7 @@ from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
 from idunno.coordinator.api import STATUS, Member, Status, StatusResponse, active
 from idunno.coordinator.state_machine.permissions import owned_since
-from idunno.coordinator.state_machine.reading import has_private_errors, sees_all
+from idunno.coordinator.state_machine.reading import sees_all, waits_on_private_error
 from idunno.features.dashboard.api import WATCH, Viewer, Watch
 from idunno.features.dashboard.core.snapshot import (
     REQUESTS_SHOWN,
@@ -120,8 +120,8 @@ class Snapshots:
     async def _shown_to(self, viewer: Actor) -> Snapshot:
         """The latest snapshot for a viewer. Problems are folded last, to keep their reasons."""
         whole, machine = await self.latest(), self._node.machine
-        called = {job.model for job in (*whole.jobs, *whole.runs) if job.client == viewer.name}
-        broken = {name for name in called if has_private_errors(machine, viewer, name)}
+        own = (job.job for job in (*whole.jobs, *whole.runs) if job.client == viewer.name)
+        broken = {job for job in own if waits_on_private_error(machine, viewer, job)}
         shown = seen_by(
             viewer, whole, owned_since(machine, viewer), sees_models=sees_all(viewer, machine), broken=broken
         )

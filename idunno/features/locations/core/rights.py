@@ -1,7 +1,7 @@
 """Who may read and write a URL.
 
 Locations may contain each other, and their rights add up. Admins may use every location, but they
-too write only its writable folders. Everybody reads `sdfs:`, which checks the owners of its files.
+too write only its writable folders. `sdfs:` checks the owners of its files itself.
 """
 
 from __future__ import annotations

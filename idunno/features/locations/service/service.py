@@ -9,6 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from idunno.base.errors import Conflict, InvalidArgument, NotFound, NotReady, PermissionDenied
+from idunno.coordinator.state_machine import reading
 from idunno.coordinator.state_machine.permissions import present_actor
 from idunno.features.audit.service import record_change
 from idunno.features.locations import api
@@ -54,6 +55,8 @@ class LocationService:
         await self._node.cluster.read(REQUEST_S)
         await self._root(user, source, writes=False)
         await self._root(user, output, writes=True)
+        if source.startswith(SDFS):
+            reading.check_some_readable(source.removeprefix(SDFS), self._actor(user), self._node.machine)
         if not share_results:
             without_admins = [
                 replace(location, users=tuple(name for name in location.users if not self._actor(name).may(Role.ADMIN)))
