@@ -117,7 +117,7 @@ def test_only_the_same_users_deploy_skips_a_known_layer(cluster, engine, tmp_pat
         path.write_bytes(archive.saved(image))
         assert admin.deploy("skipping", f"image:{path}", workers=1).version == 2
         with pytest.raises(InvalidArgument, match="match its digest"):
-            other.deploy("skipping", f"image:{path}", workers=1)
+            other.deploy("skipping", f"image:{path}", workers=1, keep_owner=True)
         admin.undeploy("skipping")
 
 
