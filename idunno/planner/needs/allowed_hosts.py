@@ -8,19 +8,16 @@ import re
 import shlex
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Final
 
 from idunno.planner.needs.code import Code, dotted
+from idunno.planner.needs.values import argument_of
 
 _SETTING: Final = re.compile(r"(?i)(allowed|trusted)_hosts")
 _READS_VARIABLE: Final = re.compile(r"(.*\.)?(getenv|environ(\.get)?|env(\.\w+)?|config)")
 """The calls and mappings of os, django-environ, environs and python-decouple."""
-
-
-class _Variable(NamedTuple):
-    name: str
-    default: object  # as the code has it
-    separator: str  # "": the value is JSON
+type _Variable = tuple[str, ast.expr | None, str]
+"""Its name, its default, and the separator of its hosts; "": the value is JSON."""
 
 
 def how_to_allow(
@@ -28,26 +25,25 @@ def how_to_allow(
 ) -> str:
     """The end of a warning; "" if nothing more is known. The hosts that it accepts now stay.
     `code`: None for an image without its project."""
-    places = list(_settings(code)) if code is not None else []
-    read = [variable for _, value, tree in places if (variable := _variable_in(value, tree))]
-    if not places:
-        read = [_Variable(name, "", ",") for name in (*variables, *secrets) if _SETTING.search(name)]
-    if not read:
-        return f", in {' or '.join(dict.fromkeys(place for place, _, _ in places))}, and deploy again" if places else ""
-    name, default, separator = read[0]
-    if name in secrets:
-        return f", which comes from the secret {name}"
-    value = [*dict.fromkeys([*_entries(variables.get(name, default), separator), *hosts])]
-    setting = f"{name}={separator.join(value) if separator else json.dumps(value)}"
-    return f", with `idunno config {model} --env {shlex.quote(setting)}`"
-
-
-def _settings(code: Code) -> Iterator[tuple[str, ast.expr, ast.Module]]:
-    """Each value of the setting, with its place and module."""
-    for file, tree in code.trees.items():
+    places, read = [], list[_Variable]()
+    for file, tree in code.trees.items() if code else ():
         for name, value in _named_values(tree):
             if _SETTING.fullmatch(name):
-                yield f"{file} line {value.lineno}", value, tree
+                places.append(f"{file} line {value.lineno}")
+                read += _variables_in(value, tree)
+    if not places:
+        read = [(name, None, ",") for name in (*variables, *secrets) if _SETTING.search(name)]
+    for name, default, separator in read[:1]:
+        if name in secrets:
+            return f", which comes from the secret {name}"
+        with suppress(ValueError, TypeError):  # its present value is not known, so another could drop a host
+            present = variables[name] if name in variables else ast.literal_eval(default or "None")
+            if isinstance(present, str):
+                present = present.split(separator) if separator else json.loads(present)
+            wanted = [*dict.fromkeys([*(str(one).strip() for one in present if one), *hosts])]
+            setting = f"{name}={separator.join(wanted) if separator else json.dumps(wanted)}"
+            return f", with `idunno config {model} --env {shlex.quote(setting)}`"
+    return f", in {' or '.join(dict.fromkeys(places))}, and deploy again" if places else ""
 
 
 def _named_values(tree: ast.Module) -> Iterator[tuple[str, ast.expr]]:
@@ -71,23 +67,17 @@ def _name_of(node: ast.expr) -> str:
     return dotted(node).rpartition(".")[2]
 
 
-def _variable_in(value: ast.expr, tree: ast.Module) -> _Variable | None:
-    """It may pass through one other name of the module."""
+def _variables_in(value: ast.expr, tree: ast.Module) -> Iterator[_Variable]:
+    """They may pass through one other name of the module."""
     names = {node.id for node in ast.walk(value) if isinstance(node, ast.Name)}
     sources = [value, *(one for name, one in _named_values(tree) if name in names)]
     nodes = [node for source in sources for node in ast.walk(source)]
     for node in nodes:
         match node:
-            case ast.Call(reader, [ast.Constant(str(name)), *rest], keywords):
-                defaults = [*rest, *(one.value for one in keywords if one.arg == "default")]
-            case ast.Subscript(reader, ast.Constant(str(name))):
-                defaults = []
-            case _:
-                continue
-        if _READS_VARIABLE.fullmatch(dotted(reader)) and name.isupper():
-            separator = _separator_in(nodes)
-            return None if separator is None else _Variable(name, _literal(defaults), separator)
-    return None
+            case ast.Call(reader, [ast.Constant(str(name)), *_]) | ast.Subscript(reader, ast.Constant(str(name))):
+                is_variable = _READS_VARIABLE.fullmatch(dotted(reader)) and name.isupper()
+                if is_variable and (separator := _separator_in(nodes)) is not None:
+                    yield name, argument_of(node, 1, "default") if isinstance(node, ast.Call) else None, separator
 
 
 def _separator_in(nodes: Sequence[ast.AST]) -> str | None:
@@ -101,18 +91,3 @@ def _separator_in(nodes: Sequence[ast.AST]) -> str | None:
             case ast.Call(ast.Attribute(_, "loads" | "json")):
                 return ""
     return None if isinstance(nodes[0], ast.List | ast.Tuple) else ","
-
-
-def _literal(nodes: Sequence[ast.expr]) -> object:
-    with suppress(ValueError, TypeError, IndexError):  # it has no default, or computes one
-        return ast.literal_eval(nodes[0])
-    return ""
-
-
-def _entries(value: object, separator: str) -> list[str]:
-    if isinstance(value, str) and separator:
-        value = value.split(separator)
-    elif isinstance(value, str):
-        with suppress(ValueError):  # it is empty
-            value = json.loads(value)
-    return [str(one).strip() for one in value if one] if isinstance(value, list | tuple) else []

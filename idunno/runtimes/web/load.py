@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.kinds.run_files import RunFiles
-from idunno.runtimes.web.common.host_check import may_check_hosts, report_rejected_hosts
+from idunno.runtimes.web.common.host_check import check_hosts
 from idunno.runtimes.web.common.route import documented_fields, fetch, no_such_route, predictor_of
 from idunno.runtimes.web.host import Host
 from idunno.runtimes.web.starting import start_app
@@ -25,8 +25,7 @@ def load(setup: Setup) -> Predictor:
     host = start_app(setup.folder, launch)
     warnings: list[str] = []
     try:
-        if may_check_hosts(host.app):
-            report_rejected_hosts(host)
+        check_hosts(host, host.app)
         if launch.route and setup.hosts:
             _choose_name(host, launch.route, setup.hosts)
         fields = _checked_fields(host, launch.route, warnings) if launch.route and setup.signature is None else {}

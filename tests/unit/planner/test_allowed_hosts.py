@@ -22,7 +22,6 @@ def setting(text):
     ("source", "expected"),
     [
         ('ALLOWED_HOSTS = os.environ.get("H", "a,b").split(",")', "H=a,b,shop.localhost"),
-        ('ALLOWED_HOSTS = os.environ["H"].split(" ")', "H=shop.localhost"),
         ('raw = os.getenv("H", "a b")\nALLOWED_HOSTS = [one for one in raw.split()]', "H=a b shop.localhost"),
         ('ALLOWED_HOSTS: list = env.list("H", default=["a"])', "H=a,shop.localhost"),
         ('ALLOWED_HOSTS = config("H", default="a", cast=Csv())', "H=a,shop.localhost"),
@@ -37,7 +36,9 @@ def test_a_setting_from_a_variable_gets_its_command(source, expected):
     assert setting(advice(source)) == expected
 
 
-@pytest.mark.parametrize("value", ['["a"]', '[os.getenv("H")]'])
+@pytest.mark.parametrize(
+    "value", ['["a"]', '[os.getenv("H")]', '(os.getenv("H") or "a").split()', 'env.list("H", default=OURS)']
+)
 def test_another_setting_gets_its_place(value):
     text = advice(f"\nALLOWED_HOSTS = {value}")
     assert "settings.py line 2" in text
@@ -47,6 +48,7 @@ def test_another_setting_gets_its_place(value):
 def test_the_present_hosts_stay_and_a_secret_is_not_replaced():
     source = 'ALLOWED_HOSTS = os.getenv("H", "a").split(",")'
     assert setting(advice(source, {"H": "b, c"})) == "H=b,c,shop.localhost"
+    assert setting(advice('ALLOWED_HOSTS = os.environ["H"].split(" ")', {"H": "b"})) == "H=b shop.localhost"
     assert not setting(advice(source, secrets=["H"]))
     assert setting(advice(None, {"DJANGO_ALLOWED_HOSTS": "b"})) == "DJANGO_ALLOWED_HOSTS=b,shop.localhost"
     assert advice(None) == ""

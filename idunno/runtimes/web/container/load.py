@@ -24,7 +24,7 @@ from idunno.models.kinds.run_files import RunFiles
 from idunno.models.timeouts import LOAD_S
 from idunno.runner.interface import timeouts
 from idunno.runner.interface.container import AppContainer
-from idunno.runtimes.web.common.host_check import report_rejected_hosts
+from idunno.runtimes.web.common.host_check import check_hosts
 from idunno.runtimes.web.common.route import predictor_of
 from idunno.runtimes.web.container.app import ContainerApp
 from idunno.runtimes.web.container.engine import EngineRelay
@@ -66,7 +66,7 @@ def load_container(setup: Setup, settings: Container, container: AppContainer) -
         return replace(predictor, warnings=warnings, port=server.address[1])
     app, route = ContainerApp(container, server.address, setup, loop), files.launch.route
     if not settings.framework:  # Gradio and Streamlit take every host
-        report_rejected_hosts(app)
+        check_hosts(app)
     if route and setup.hosts:
         choose_name(app, route, setup.hosts)
     fields = checked_fields(app, route, warnings) if route and setup.signature is None else {}

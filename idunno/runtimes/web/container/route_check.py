@@ -9,11 +9,11 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
+from idunno.runtimes.web.common.host_check import WRONG_HOST
 from idunno.runtimes.web.common.responses import Response
 from idunno.runtimes.web.common.route import ask, documented_fields, no_such_route
 from idunno.runtimes.web.common.running import RunningApp
 
-WRONG_HOST: Final = (400, 403, 421)
 _routes_options: Final = re.compile(rb"gunicorn|uvicorn|werkzeug|hypercorn|waitress|express", re.IGNORECASE).search
 """Finds the servers whose usual frameworks answer OPTIONS with 404 only for an unknown path."""
 

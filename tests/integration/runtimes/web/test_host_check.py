@@ -31,12 +31,14 @@ APPS = {
     "closed": Response(status_code=403),
 }
 
-async def advice(app, hosts):
-    found = await asyncio.to_thread(rejected_hosts, Host(app, pathlib.Path(), 1), hosts)
+async def advice(app, hosts, loaded=None):
+    found = await asyncio.to_thread(rejected_hosts, Host(app, pathlib.Path(), 1), hosts, loaded)
     return found.subject, found.text
 
 async def main():
     found = {name: await advice(app, ["shop.test", "shop.localhost"]) for name, app in APPS.items()}
+    # Django in this process needs no request, so it does not matter what one would get.
+    found["unasked"] = await advice(APPS["open"], ["shop.test", "shop.localhost"], APPS["ALLOWED_HOSTS"])
     print(json.dumps(found | {"underscore": await advice(APPS["ALLOWED_HOSTS"], ["my_shop.localhost"])}))
 
 asyncio.run(main())
@@ -51,6 +53,7 @@ def test_only_an_app_that_rejects_a_host_name_is_reported_with_its_setting():
     for setting in ("ALLOWED_HOSTS", "TRUSTED_HOSTS", "TrustedHostMiddleware"):
         assert found[setting][0] == "shop.localhost"
         assert setting in found[setting][1]
+    assert found["unasked"] == found["ALLOWED_HOSTS"]
     assert found["own"][0] == "shop.test,shop.localhost"
     assert found["open"] == found["closed"] == ["", ""]
     assert found["underscore"][1]
