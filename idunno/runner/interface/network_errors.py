@@ -46,7 +46,8 @@ def network_advice(errors: list[BaseException]) -> Advice:
         return Advice()
     hosts = [frame.f_locals.get("host") for one in errors for frame, _ in traceback.walk_tb(one.__traceback__)]
     host = next((one for one in reversed(hosts) if isinstance(one, str)), "")
-    if is_closed(host) or is_closed(restrictions.last_host):
+    was_dialled = any(isinstance(one, OSError) and one.errno == errno.EACCES for one in errors)  # by Python
+    if is_closed(host) or (was_dialled and is_closed(restrictions.last_host)):
         return OWN_KEYS.after(f"the sandbox refused {METADATA}")
     port = next((int(port) for one in reversed(errors) for port in _ports(one)), 0)
     if port in granted:

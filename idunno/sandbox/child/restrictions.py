@@ -20,6 +20,6 @@ class Restrictions(NamedTuple):
 applied: Restrictions | None = None
 """Set by the launcher. None: the process has no sandbox."""
 last_host = ""
-"""That of its latest connection or look-up, which an exception does not always show."""
+"""That of its latest connection from Python, which an exception does not always show."""
 own_folder = ""
 """Where it reports to its node, also on a machine without a sandbox; "": it has no node."""

@@ -12,18 +12,8 @@ from typing import Final
 
 from idunno.base.sockets.link_local import is_closed
 from idunno.ipc import refusals
-from idunno.models.hosted import downloads
-from idunno.models.hosted.link_advice import (
-    ANY_PORT,
-    METADATA,
-    ONLINE,
-    OWN_KEYS,
-    Advice,
-    Caller,
-    for_download,
-    for_ports,
-    is_service_name,
-)
+from idunno.models.hosted import downloads, link_advice
+from idunno.models.hosted.link_advice import ANY_PORT, ONLINE, Advice, Caller, for_download, for_ports, is_service_name
 from idunno.sandbox.child.name_relay import name_in
 from idunno.sandbox.containers.network import DNS_PORT, GATEWAY, filter_packets
 
@@ -102,7 +92,7 @@ class Refusals:
                     what = f"a connection to port {port} of a link with port {linked}"
                     self._report("", what, Advice("change `--link`"))
             elif address != GATEWAY and is_closed(address):
-                self._report("", METADATA, OWN_KEYS)
+                self._report("", link_advice.METADATA, link_advice.OWN_KEYS)
             elif port not in self._ports:
                 host = self._host if port in _WEB_PORTS and time.monotonic() < self._host_s + LOOK_UP_S else ""
                 advice = self._caller.advice("", port, for_ports(*granted, port), in_container=True)
@@ -153,7 +143,7 @@ class Refusals:
         if self._fetched and (host in self._fetched.split(",") or downloads.is_telemetry_host(host)):
             return
         if is_closed(host):
-            what, advice = METADATA, OWN_KEYS
+            what, advice = link_advice.METADATA, link_advice.OWN_KEYS
         elif downloads.is_download_host(host) or host in self._hub:
             what, advice = "a download", for_download(has_fetched=bool(self._fetched))
         self._warn(advice.after(f"the container was refused {what}"))

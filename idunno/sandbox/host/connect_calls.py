@@ -23,7 +23,7 @@ import time
 from collections import deque
 from collections.abc import Sequence
 from concurrent.futures import Future
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -74,29 +74,14 @@ def supervise_connects(ports: Sequence[int]) -> socket.socket:
     """Returns the socket for `confine.hand_over_connects`. Close it after the process's start.
     `ports`: those that it may connect to; none: all."""
     ours, theirs = socket.socketpair()
-    arguments = ours, ports, asyncio.get_running_loop()
-    threading.Thread(target=_supervise, args=arguments, name="connects of a process", daemon=True).start()
+    supervisor = _Supervisor(ports, asyncio.get_running_loop())
+    threading.Thread(target=supervisor.run, args=(ours,), name="connects of a process", daemon=True).start()
     return theirs
 
 
-def _supervise(hand_over: socket.socket, ports: Sequence[int], loop: asyncio.AbstractEventLoop) -> None:
-    """Once the listener is closed, every call fails."""
-    with hand_over, ExitStack() as held:
-        pid, listeners, _, _ = socket.recv_fds(hand_over, 16, 1)
-        if not listeners:  # the process has ended
-            return
-        held.callback(os.close, listeners[0])
-        os.set_inheritable(listeners[0], False)
-        hand_over.close()
-        try:
-            _Supervisor(int(pid), listeners[0], ports, loop).serve()
-        except OSError:
-            log.exception("connections of a process no longer made")
-
-
 class _Supervisor:
-    def __init__(self, pid: int, listener: int, ports: Sequence[int], loop: asyncio.AbstractEventLoop) -> None:
-        self._pid, self._listener, self._ports, self._loop = pid, listener, ports, loop
+    def __init__(self, ports: Sequence[int], loop: asyncio.AbstractEventLoop) -> None:
+        self._ports, self._loop = ports, loop
         self._poll = select.poll()
         self._waits: dict[int, _Attempt] = {}  # by our descriptor
         self._stand_ins: deque[int] = deque(maxlen=STAND_INS_MAX)  # their inodes
@@ -104,19 +89,31 @@ class _Supervisor:
         self._due_s = 0.0
         self._has_warned = False
 
-    def serve(self) -> None:
-        self._poll.register(self._listener, select.POLLIN)
+    def run(self, hand_over: socket.socket) -> None:
+        with hand_over:
+            pid, listeners, _, _ = socket.recv_fds(hand_over, 16, 1)
+        if not listeners:  # the process has ended
+            return
+        self._pid, self._listener = int(pid), listeners[0]
         try:
-            while not (events := self._next_events()).get(self._listener, 0) & select.POLLHUP:
-                now_s = time.monotonic()
-                for descriptor in [key for key, one in self._waits.items() if key in events or one.until_s <= now_s]:
-                    self._poll.unregister(descriptor)
-                    self._connect(self._waits.pop(descriptor))
-                if self._listener in events:
-                    self._receive()
+            os.set_inheritable(self._listener, False)
+            self._serve()
+        except OSError:
+            log.exception("connections of a process no longer made")
         finally:
+            os.close(self._listener)  # every further call fails
             for attempt in self._waits.values():
                 attempt.connection.close()
+
+    def _serve(self) -> None:
+        self._poll.register(self._listener, select.POLLIN)
+        while not (events := self._next_events()).get(self._listener, 0) & select.POLLHUP:
+            now_s = time.monotonic()
+            for descriptor in [key for key, one in self._waits.items() if key in events or one.until_s <= now_s]:
+                self._poll.unregister(descriptor)
+                self._connect(self._waits.pop(descriptor))
+            if self._listener in events:
+                self._receive()
 
     def _next_events(self) -> dict[int, int]:
         left_s = min((one.until_s for one in self._waits.values()), default=math.inf) - time.monotonic()
@@ -145,7 +142,7 @@ class _Supervisor:
             self._respond(call, 0)
             self._pace(RELAY_INTERVAL_S - CALL_INTERVAL_S)
             return
-        if len(self._waits) >= WAITS_MAX:
+        if len(self._waits) >= WAITS_MAX and _is_blocking(call):
             raise OSError(errno.EAGAIN, "too many calls wait")
         connection = self._socket_of(call)
         seconds, micros = struct.unpack("qq", connection.getsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, 16))
@@ -179,14 +176,11 @@ class _Supervisor:
             if error.errno not in (errno.EPERM, errno.ENOSYS):
                 raise
             return self._stand_in_for(call)
-        with ExitStack() as held:
-            held.callback(os.close, descriptor)
-            connection = socket.socket(fileno=descriptor)
-            held.pop_all()
-        if connection.family not in _HOST_AT:
-            connection.close()
-            raise OSError(errno.EACCES, "it is no socket of the internet")
-        return connection
+        try:
+            return socket.socket(fileno=descriptor)
+        except OSError:  # it is another kind of file
+            os.close(descriptor)
+            raise
 
     def _stand_in_for(self, call: _Call) -> socket.socket:
         """Replace the call's socket with a new one, which lacks its options. The default seccomp
@@ -199,11 +193,8 @@ class _Supervisor:
         # Some clients call again to learn the outcome.
         if is_tcp and inode in self._stand_ins and _is_open(inode, "/proc/net/tcp6" if is_ipv6 else "/proc/net/tcp"):
             raise OSError(errno.EISCONN, "it is connected")
-        family, kind = (
-            socket.AF_INET6 if is_ipv6 else socket.AF_INET,
-            socket.SOCK_STREAM if is_tcp else socket.SOCK_DGRAM,
-        )
-        with socket.socket(family, kind) as new:
+        family = socket.AF_INET6 if is_ipv6 else socket.AF_INET
+        with socket.socket(family, socket.SOCK_STREAM if is_tcp else socket.SOCK_DGRAM) as new:
             if is_tcp:  # most clients ask for these
                 new.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 new.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
@@ -248,11 +239,9 @@ class _Supervisor:
 
 def _address_of(call: _Call) -> bytes:
     """Raises OSError."""
-    if call.address_at > sys.maxsize:
-        raise OSError(errno.EFAULT, "it is no address of the process")
     memory = os.open(f"/proc/{call.thread}/mem", os.O_RDONLY)
     try:
-        return os.pread(memory, min(call.address_bytes, _ADDRESS_BYTES_MAX), call.address_at)
+        return os.pread(memory, min(call.address_bytes, _ADDRESS_BYTES_MAX), min(call.address_at, sys.maxsize))
     finally:
         os.close(memory)
 

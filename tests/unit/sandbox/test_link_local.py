@@ -66,6 +66,8 @@ def test_the_sandbox_advises_no_port_for_them(tmp_path, monkeypatch, host, ports
     advice = network_advice([PermissionError(13, "")])
     assert "--secret" in advice.text
     assert not advice.ports
+    of_libpq = Exception("connection to server at port 5432 failed: Permission denied")
+    assert 5432 in network_advice([of_libpq]).ports
 
 
 @pytest.mark.parametrize("ports", [[], [80]])

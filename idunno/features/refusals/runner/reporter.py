@@ -51,7 +51,7 @@ class Reporter:
         self._lock = threading.RLock()  # a signal handler may make an attempt, too
 
     def on_look_up(self, host: object, port: object = None) -> None:
-        name = of_process.last_host = _text(host)
+        name = _text(host)
         if link_advice.is_service_name(name) and _number(port) and probes.needs_name_server(name):
             self.on_connection(host, port)  # even with a network, the look-up may fail before that
         if self.restrictions.network or name in ("", "0.0.0.0", "::"):  # those are for listening
