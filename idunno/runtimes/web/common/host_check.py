@@ -40,7 +40,7 @@ def check_hosts(app: RunningApp, loaded: object = None) -> None:
 
 
 def rejected_hosts(app: RunningApp, hosts: Sequence[str], loaded: object = None) -> link_advice.Advice:
-    """Empty if the app accepts them all. One in this process is asked only if it may check hosts."""
+    """Empty if the app accepts them all. One in this process is asked only if it has a check."""
     setting, rejected = DJANGO, [host for host in hosts if loaded is not None and _django_rejects(host)]
     config = getattr(loaded, "config", None)
     has_setting = isinstance(config, Mapping) and config.get("TRUSTED_HOSTS")
