@@ -54,10 +54,7 @@ passphrase_option: Final = click.option(
     is_flag=True,
     help="Discard a recovery that was prepared with other nodes and has not begun here.",
 )
-@click.option("--reserve-names", is_flag=True, help="Keep the user names that own something for their users.")
-def recover(
-    directories: tuple[str, ...], more: tuple[str, ...], yes: bool, dry_run: bool, again: bool, reserve_names: bool
-) -> None:
+def recover(directories: tuple[str, ...], more: tuple[str, ...], yes: bool, dry_run: bool, again: bool) -> None:
     """Create a new cluster from the directories (DIR) of the stopped surviving nodes, after more
     than half of the voters are permanently lost.
 
@@ -73,22 +70,11 @@ def recover(
     def agree(report: Report) -> bool:
         if not settings().json:
             _show(report)
-            if report.always_reserved:
-                note(
-                    f"{some_of(report.always_reserved, SHOWN_MAX)} own settings such as secrets, hosts or volumes, so these "
-                    "names are reserved: `idunno token new --role user --name NAME` lets one log in"
-                )
-            free = [name for name in report.owners if name not in report.always_reserved]
-            if free and not reserve_names:
-                note(
-                    f"whoever logs in first as {some_of(free, SHOWN_MAX)} gets all that the name owns, "
-                    "and its secrets are deleted; --reserve-names keeps these names for their users"
-                )
         action = f"make a new cluster of {render.counted(len(report.survivors), 'node')}"
         confirm(action, yes=yes or dry_run, refusal=InvalidArgument)
         return not dry_run
 
-    response = make(paths, agree, again=again, reserve_names=reserve_names)
+    response = make(paths, agree, again=again)
     result(response, lambda: _done(response))
 
 

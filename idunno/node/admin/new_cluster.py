@@ -31,7 +31,7 @@ from idunno.consensus.storage.log import Log
 from idunno.coordinator.api import Succession
 from idunno.coordinator.backup_file import Keys
 from idunno.coordinator.leader.voter_policy import voters_of
-from idunno.coordinator.owners import always_reserved, reserved_owners, revoked_users
+from idunno.coordinator.owners import reserved_owners, revoked_users
 from idunno.coordinator.refounding import Founding, refound
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import NodeRecord, TokenRecord
@@ -96,12 +96,10 @@ def create_identity(
     authority: Keys | None,
     *,
     keep_jobs: bool,
-    reserve_names: bool = True,
 ) -> NewCluster:
     """Make the identity of the new cluster. This changes `machine` into its first state. Without
-    `authority`, revoked names stay revoked, and `reserve_names` reserves those of owners."""
-    reserved = reserved_owners if reserve_names else always_reserved
-    chosen = authority or Keys(*make_ca(), users=[*revoked_users(machine), *reserved(machine)], tokens=[])
+    `authority`, revoked names stay revoked, and those of owners are reserved."""
+    chosen = authority or Keys(*make_ca(), users=[*revoked_users(machine), *reserved_owners(machine)], tokens=[])
     text, token_id, secret_hash = make_token(fingerprint(chosen.ca_pem))
     at_ms = now_ms()
     new = NewCluster(

@@ -23,7 +23,7 @@ from idunno.base.os_errors import is_dir
 from idunno.base.times import iso_time
 from idunno.consensus.core.quorum import majority
 from idunno.coordinator.api import HELLO, Hello, HelloResponse, Succession
-from idunno.coordinator.owners import always_reserved, left_out_access, reserved_owners
+from idunno.coordinator.owners import left_out_access, reserved_owners
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import COPIES_WANTED, NodeRecord, VersionRecord
 from idunno.node.admin import identity_switch, new_cluster
@@ -83,7 +83,6 @@ class Report(msgspec.Struct, frozen=True):
     blocks_unnamed: int  # nothing refers to them: deleted, never finished, or their entries are missing
     users: list[str]  # who must log in again, or needs a new key
     owners: list[str] = []  # the names that own something, and are not revoked
-    always_reserved: list[str] = []  # those of them whose names are reserved without --reserve-names too
     volumes_gone: list[str] = []  # the models whose volumes are on no survivor
 
 
@@ -124,7 +123,6 @@ def recover(
     agree: Callable[[Report], bool],
     *,
     again: bool = False,
-    reserve_names: bool = False,
     step: identity_switch.Step = identity_switch.quiet,
 ) -> dict[str, Any]:
     """Make a new cluster of the nodes in these directories, if `agree` accepts the report.
@@ -141,7 +139,7 @@ def recover(
         asyncio.run(check_gone(survey))
         if not agree(survey.report):
             return {"recovered": False, "report": msgspec.to_builtins(survey.report)}
-        return _carry_out(survey, step, reserve_names=reserve_names)
+        return _carry_out(survey, step)
 
 
 def finished(begun: new_cluster.Unfinished) -> dict[str, Any]:
@@ -226,7 +224,6 @@ async def _report(
         blocks_unnamed=sum(block not in machine.references for block in held),
         users=[user.name for user in machine.roster.users() if user.fingerprint],
         owners=[user.name for user in reserved_owners(machine)],
-        always_reserved=[user.name for user in always_reserved(machine)],
         volumes_gone=[one.model for one in machine.volumes.records() if one.is_open and one.holder not in given],
     )
 
@@ -323,12 +320,12 @@ async def check_gone(survey: Survey) -> None:
 # -- recovering ------------------------------------------------------------------------------------
 
 
-def _carry_out(survey: Survey, step: identity_switch.Step, *, reserve_names: bool) -> dict[str, Any]:
+def _carry_out(survey: Survey, step: identity_switch.Step) -> dict[str, Any]:
     machine, report = survey.machine, survey.report
     founders = survey.founders()
     directories, left_out = [survivor.directory for survivor in survey.survivors], left_out_access(machine)
     wanted = small_wanted(machine)
-    new = new_cluster.create_identity("recover", founders, machine, None, keep_jobs=True, reserve_names=reserve_names)
+    new = new_cluster.create_identity("recover", founders, machine, None, keep_jobs=True)
     new.past = _past(survey, new)
     step("share small contents")
     asyncio.run(share_smalls(directories, wanted, survey.smalls))

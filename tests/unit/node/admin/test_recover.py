@@ -93,7 +93,7 @@ def test_what_comes_out_is_another_cluster_with_the_same_files(five: Remains) ->
     assert roster.cluster == done["cluster"] == load_identity(survivors[0]).cluster != five.cluster
     assert [(node.name, node.presence) for node in roster.nodes()] == [("n4", "present"), ("n5", "present")]
     assert [node.name for node in roster.nodes() if node.voter] == done["voters"]
-    assert (len(done["voters"]), roster.users(), len(roster.tokens())) == (1, [], 1)
+    assert (len(done["voters"]), [user.name for user in roster.users()], len(roster.tokens())) == (1, ["alice"], 1)
     new = [load_secrets(directory) for directory in survivors]
     assert new[0].ca_pem == new[1].ca_pem != old[0].ca_pem
     assert new[0].cluster_key == roster.cluster_key != old[0].cluster_key
