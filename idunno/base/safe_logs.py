@@ -1,6 +1,6 @@
 # What a log may say of a record and its exception.
 #
-# Rule 1: every user may search the logs, so they hold no content of a request or response. The
+# Rule 1: logs are copied and kept, so they hold no content of a request or response. The
 #         text of an exception may quote such content, so a log has only its type and its stack.
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ from idunno.coordinator import messages as m
 from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.enrolment import Enrolment
 from idunno.coordinator.owners import owned_by
-from idunno.coordinator.state_machine.permissions import owns
+from idunno.coordinator.state_machine.reading import owns
 from idunno.coordinator.state_machine.schema.commands import (
     SINCE,
     AddKey,

@@ -1,6 +1,6 @@
 # The calls of grep on a node.
 #
-# Rule 1: `grep.query` (for all users who may read) asks the ring. `grep.search` (only for nodes)
+# Rule 1: `grep.query` (for admins, by node/privacy/) asks the ring. `grep.search` (only for nodes)
 #         searches this node's files. Only admins choose files other than the logs.
 # Rule 2: a search runs in a child process (child.py says why). It is killed when its time is over
 #         or its client has gone.

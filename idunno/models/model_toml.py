@@ -79,7 +79,7 @@ EXPECTED: Final = {
     "threads": f"an integer from 1 to {THREADS_MAX}: the threads for a web app's handlers (default: as its command says)",
     "require": 'a list of strings: the labels that its nodes must have, as in require = ["ssd", "rack=a"]',
     "device": "what it runs on; a GPU is experimental, and only for admins",
-    "env": 'environment variables, which every user can read: a line [env], and below it THRESHOLD = "0.2"',
+    "env": 'environment variables: a line [env], and below it THRESHOLD = "0.2"',
     "labels": 'a list of strings, or the name of a text file in the model\'s folder, such as "labels.txt"',
     "example": 'an input file in the model\'s folder, such as "rows.csv", on which a new version must succeed',
     "top_k": "an integer from 0: return only this many labels; 0 returns all values",

@@ -228,3 +228,13 @@ def test_a_name_changes_hands_without_its_signatures(team, tmp_path):
         assert admin.ls(".idunno/contracts/passing/")
         team.ada.undeploy("passing")
         assert not admin.ls(".idunno/contracts/passing/")
+
+
+def test_co_owners_get_the_trainings_of_their_model_but_not_of_a_former_owner(team, tmp_path):
+    script = folder_with(tmp_path / "script", train_py=BROKEN) / "train.py"
+    team.bob.deploy("trained", folder_with(tmp_path / "model", model_py=MODEL))
+    assert team.bob.trainings() == []
+    team.bob.share("trained", user="cy")
+    with pytest.raises(idunno.ModelFailed):
+        team.cy.train("trained", script)
+    assert [(one.owner, MARK in one.reason) for one in team.bob.trainings()] == [("cy", True)]

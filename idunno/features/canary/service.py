@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import IdunnoError, PermissionDenied
 from idunno.base.times import iso_time
-from idunno.coordinator.state_machine import permissions
+from idunno.coordinator.state_machine import permissions, reading
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import JudgeRollout, Promote
 from idunno.coordinator.state_machine.schema.records import deployer_of
@@ -72,7 +72,7 @@ class CanaryService:
             report = _decided(decision)
         else:
             return FoundCanary(None)
-        return FoundCanary(report if permissions.owns(machine, call.actor, model) else _public(report))
+        return FoundCanary(report if reading.owns(machine, call.actor, model) else _public(report))
 
     async def _pairs(self, call: Call[GetCanary]) -> Sample:
         return await self._take(call.request.model, left_s(call))

@@ -22,7 +22,7 @@ from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
 from idunno.base.times import iso_time
 from idunno.coordinator.api import Member, active
-from idunno.coordinator.state_machine.permissions import owns
+from idunno.coordinator.state_machine.reading import owns
 from idunno.coordinator.state_machine.schema.commands import SINCE, SetReference
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.features.drift.api import QUALITY, SET_REFERENCE, Drift, PutReference

@@ -9,7 +9,8 @@ from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
 from idunno.coordinator.state_machine import trust
 from idunno.coordinator.state_machine.config_changes import is_anothers
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.coordinator.state_machine.permissions import owns, present_actor
+from idunno.coordinator.state_machine.permissions import present_actor
+from idunno.coordinator.state_machine.reading import owns
 from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of, ports_of
 from idunno.coordinator.state_machine.state.registry_state import stopped_reason
 from idunno.models.hosted.web import WEB

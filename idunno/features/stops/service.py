@@ -6,7 +6,7 @@ import asyncio
 from typing import Final
 
 from idunno.base.ids import Index
-from idunno.coordinator.state_machine.permissions import owns
+from idunno.coordinator.state_machine.reading import owns
 from idunno.coordinator.state_machine.schema.effects import Effect, ModelChanged
 from idunno.features.stops.api import STOPS, AskStops, KilledProcess, StopReport
 from idunno.node.system.context import NodeContext

@@ -16,7 +16,7 @@ RELEASE: Final = "--release"
 
 
 class Container(msgspec.Struct, frozen=True, omit_defaults=True):
-    """How a version's image is started. Every user can read this, unlike the image."""
+    """How a version's image is started."""
 
     image: str  # its id: the SHA-256 of its configuration, in hex
     architecture: str  # as images name it: "amd64" or "arm64"

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from idunno.base.errors import DeadlineExceeded, NotReady, PermissionDenied, Unavailable, from_code
 from idunno.base.ids import APPLICATION_PREFIX
 from idunno.coordinator.state_machine.ownership import unaccepted_owners
-from idunno.coordinator.state_machine.permissions import owns
+from idunno.coordinator.state_machine.reading import owns
 from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.features.streams.api import PREDICT_EACH, PredictEach
 from idunno.gateway.control.messages import RpcControl, RpcRequest, RpcResponse

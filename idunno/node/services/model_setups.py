@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import Final
 
 from idunno.base.errors import Conflict, IdunnoError, ModelFailed, NotReady, PermissionDenied
-from idunno.coordinator.state_machine.permissions import owns
+from idunno.coordinator.state_machine.reading import owns
 from idunno.coordinator.state_machine.reservations import may_be_worker
 from idunno.coordinator.state_machine.schema.records import awaits_example
 from idunno.features.audit.service import record_change

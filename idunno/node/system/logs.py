@@ -8,7 +8,7 @@
 #         never holds up the loop.
 # Rule 4: other programs (logrotate) may rename or remove the file. The next line goes to a new one,
 #         without a signal.
-# Rule 5: every user may search the log, so it holds no content of a request or response. Code that
+# Rule 5: the log is copied and kept, so it holds no content of a request or response. Code that
 #         logs a model's error logs its code. The exception messages (base/safe_logs.py) and the
 #         last lines that a model has printed are left out here.
 from __future__ import annotations

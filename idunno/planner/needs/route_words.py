@@ -1,6 +1,6 @@
 """Finds the words of a container's paths in the sources of its build (models/hosted/routes.py).
 
-Every user can read the words, but not the image. So they come only from where a route is declared,
+Metrics show the words to every user. So they come only from where a route is declared,
 and a word that looks like a token is left out.
 """
 

@@ -4,7 +4,7 @@
 # Rule 1: a single dog.py is uploaded with the files that share its stem (dog.npy), the files beside
 #         it that it names in a string, and the modules beside it that it imports.
 # Rule 2: a folder with an .onnx file is a Python model only if its model.py has both functions.
-# Rule 3: every user can read a model's files, and any word may be the name of a folder. So a
+# Rule 3: data must not be uploaded by chance, and any word may be the name of a folder. So a
 #         folder, or a file without a suffix, goes along only if the code uses it as a path.
 # Rule 4: if the code names only some files of that folder, its other tables stay behind. The rest
 #         goes along, because a library may open it, as with the weights beside an ONNX graph.

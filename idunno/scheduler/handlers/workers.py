@@ -15,7 +15,8 @@ import msgspec
 from idunno.base.errors import Conflict, InvalidArgument, NotFound, NotLeader, PermissionDenied
 from idunno.base.ids import NodeId
 from idunno.coordinator.ports import Cluster
-from idunno.coordinator.state_machine.permissions import owns, present_actor
+from idunno.coordinator.state_machine.permissions import present_actor
+from idunno.coordinator.state_machine.reading import owns
 from idunno.coordinator.state_machine.schema.commands import CompleteTask, FailAttempt, PlanJob, ReportWorker, Unassign
 from idunno.coordinator.state_machine.schema.dataset_commands import CommitDataset, CompleteSplit, PlanDataset
 from idunno.coordinator.state_machine.schema.records import versions_of

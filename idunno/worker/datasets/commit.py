@@ -35,7 +35,6 @@ async def commit_run(run: Run) -> CommitDataset:
         lambda: outcome.verified(manifests.with_outcomes(planned, outcomes, dataset.notes), output)
     )
     failed, deleted = await offload(lambda: outcome.failed_files(manifest)), list[str]()
-    # Readers see the reasons of all jobs, and a file's error may quote its data.
     error = f"{len(failed):,} of the input's files failed: `idunno results {job}` names them" if failed else ""
     error = error or await offload(lambda: outcome.excess_errors(manifest, run.spec))
     try:

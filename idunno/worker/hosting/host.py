@@ -361,7 +361,7 @@ class ModelHost:
         self.recovery.on_loaded(await self.setup.load(replay))
 
     def _fail(self, error: IdunnoError) -> None:
-        self.error = without_lines(str(error))  # every user can read it
+        self.error = without_lines(str(error))  # the cluster stores it
         self.error_is_final = isinstance(error, Unresolvable | VersionRefused)
         self.lacks_python = isinstance(error, LacksPython)
         is_closed = not (self.restarts.settings.has_effects or self.assignment.is_upstream or self.assignment.needs.gpu)

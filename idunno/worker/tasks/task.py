@@ -81,7 +81,7 @@ class Task:
             self.state.step("failed")
             self.times.error = error.code
             is_local = isinstance(error, (DiskFailed, Exhausted))
-            # Every user may search the logs, and other errors may quote the job's data.
+            # Other errors may quote the job's data, which logs never hold.
             message = str(error) if is_local else f"{error.code}: see the job's results"
             log.warning("attempt failed", extra=self._log_fields(error) | {"error": message})
             if is_local:

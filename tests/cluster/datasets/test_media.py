@@ -56,14 +56,12 @@ def test_paths_are_read_only_within_locations(lake, tmp_path):
     assert outputs(lake)[-1] == 2
 
 
-def test_results_of_private_files_are_shared_only_on_request(lake):
+def test_a_table_in_the_store_may_name_files_of_a_location(lake):
     lake.put("a.png", png(1))
     lake.put("a.csv", {"path": [str(lake.input / "a.png")]})
     lake.deploy("grey")
     lake.client.put(lake.input / "a.csv", "paths/a.csv")
-    arguments = {"column": "path", "output": "sdfs:paths-out/"}
-    assert "--share-results" in lake.client.infer("grey", "sdfs:paths/", **arguments).wait(check=False).reason
-    assert lake.client.infer("grey", "sdfs:paths/", share_results=True, **arguments).wait().done == 1
+    assert lake.client.infer("grey", "sdfs:paths/", column="path", output="sdfs:paths-out/").wait().done == 1
 
 
 def test_members_of_shards_are_rows(lake):

@@ -206,11 +206,11 @@ def test_run_has_the_rights_of_its_owner(cluster, admin):
             lake.start(ada, output="out2/")
         lake.run(ada)
         admin.add_location(output, users="bob")
-        for shared in (output, "sdfs:scores/"):
-            with pytest.raises(PermissionDenied, match="--share-results"):
-                ada.infer("double", source, output=shared)
-            job = ada.infer("double", source, output=shared, share_results=True)
-            assert job.wait().state == "success"
+        with pytest.raises(PermissionDenied, match="--share-results"):
+            ada.infer("double", source, output=output)
+        assert ada.infer("double", source, output=output, share_results=True).wait().state == "success"
+        job = ada.infer("double", source, output="sdfs:scores/")
+        assert job.wait().state == "success"
         for name in ("_SUCCESS", "_manifest.json", "a.parquet.00000.parquet"):
             with pytest.raises(PermissionDenied, match="ada"):
                 bob.delete(f"scores/{name}")

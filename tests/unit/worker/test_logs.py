@@ -1,4 +1,4 @@
-# Every user may search the logs of the nodes.
+# The logs of the nodes hold no user's data.
 from __future__ import annotations
 
 import pytest

@@ -64,7 +64,7 @@ class StartWatch:
                 self._listener.warn_once(f"warning: {refusal}")
 
     async def _show_failures(self) -> None:
-        """A failure's reason has no printed lines, since every user can read it."""
+        """A failure's reason has no printed lines, since the cluster stores it."""
         failures = self._failures
         if failures and self._shows_log and not self._shown_output:
             self._shown_output = await last_output(self._client, self._model, self._version)

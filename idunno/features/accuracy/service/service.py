@@ -16,7 +16,7 @@ from idunno.base.errors import IdunnoError, Incompatible, InvalidArgument, NotFo
 from idunno.base.ids import APPLICATION_PREFIX, Index
 from idunno.base.tasks import Tasks, is_set_within
 from idunno.base.times import iso_time
-from idunno.coordinator.state_machine import permissions
+from idunno.coordinator.state_machine import reading
 from idunno.coordinator.state_machine.schema.effects import (
     ApplicationChanged,
     Effect,
@@ -92,7 +92,7 @@ class AccuracyService:
         """Returns the subject. Raises NotFound, PermissionDenied."""
         machine = await self._node.cluster.read(left_s(call))
         subject = subjects.subject_of(machine, call.request.model)
-        if (record := subjects.find_record(machine, subject)) and not permissions.owns(machine, call.actor, subject):
+        if (record := subjects.find_record(machine, subject)) and not reading.owns(machine, call.actor, subject):
             what = subject.replace(APPLICATION_PREFIX, "application ") if ":" in subject else f"model {subject}"
             raise PermissionDenied(
                 f"the accuracy and labels of {what} are only for {record.owner} and admins: ask them"
@@ -153,7 +153,7 @@ class AccuracyService:
     async def _metrics(self, call: Call[Empty]) -> Metrics:
         machine = self._node.machine
         existing = (model for model in self._store.models() if subjects.find_record(machine, model))
-        models = [model for model in existing if permissions.owns(machine, call.actor, model)][:METRICS_MODELS_MAX]
+        models = [model for model in existing if reading.owns(machine, call.actor, model)][:METRICS_MODELS_MAX]
         return Metrics(list(_metrics(await asyncio.gather(*map(self.report, models)))))
 
     async def _segments(self, call: Call[api.ListSegments]) -> Segments:

@@ -8,7 +8,7 @@ from typing import Any, Final
 from idunno.base.errors import Conflict, IdunnoError, NotFound, PermissionDenied
 from idunno.base.ids import NodeId
 from idunno.base.times import iso_time
-from idunno.coordinator.state_machine.permissions import owns
+from idunno.coordinator.state_machine.reading import owns
 from idunno.features.discarded import api
 from idunno.features.discarded.service.survey import ASK_S, OWN_INVENTORY, Inventory, Survey, may_read
 from idunno.features.volumes.api import HOLDER_LAYOUT, DiscardedSet

@@ -92,7 +92,7 @@ class ExpectedTable:
         toml = next((file.path for file in found.files if file.name == model_toml.NAME), None)
         if toml is not None and (example := os.path.normpath(model_toml.read(toml.read_bytes()).example)) in names:
             raise InvalidArgument(
-                f"{toml} names {example} as its example, which every user can read, but the rows of --expect are never "
+                f"{toml} names {example} as its example, which is stored, but the rows of --expect are never "
                 "stored: use another file for one of them"
             )
         note = f"not uploaded, since the rows of --expect are never stored: {listed(names)}"

@@ -1,4 +1,4 @@
-"""All locations, in one system file. It holds no secret, and every user can read it."""
+"""All locations, in one system file. It holds no secret."""
 
 from __future__ import annotations
 

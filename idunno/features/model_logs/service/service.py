@@ -13,7 +13,7 @@ import msgspec
 from idunno.base.errors import NotFound, PermissionDenied
 from idunno.base.ids import Index, NodeId, check_label
 from idunno.base.tasks import Tasks
-from idunno.coordinator.state_machine.permissions import owns
+from idunno.coordinator.state_machine.reading import owns
 from idunno.coordinator.state_machine.schema.effects import Effect, ModelChanged
 from idunno.features.model_logs.api import MODEL_LOGS, ModelLog, ModelLogQuery
 from idunno.features.model_logs.core.buffers import MODEL_BYTES_MAX

@@ -82,11 +82,6 @@ class FittedObject:
         if toml := "".join(f"{key} = {toml_value(value)}\n" for key, value in settings.items()):
             (folder / model_toml.NAME).write_text(toml, "utf-8")
         found = find_model(folder, self._api)
-        if contents.rows:
-            found.notes.append(
-                f"warning: the model itself holds rows, in {some_of(sorted(contents.rows))}, and every user can read "
-                "a model's files"
-            )
         if names := [str(column.name) for column in columns if column.levels]:
             found.notes.append(
                 f"the categories of {some_of(names)} are stored, because the model needs them; any other counts as missing"

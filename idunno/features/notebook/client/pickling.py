@@ -1,7 +1,7 @@
 """Pickles a fitted object, with the code that only this program has. Nothing here loads a pickle.
 
 A function takes the variables that it names along, which its author may not expect, into a file
-that every user can read. So data and secrets among them are refused. That prevents accidents: it
+that is uploaded. So data and secrets among them are refused. That prevents accidents: it
 cannot recognise every secret.
 """
 
@@ -35,7 +35,6 @@ from idunno.features.notebook.client.packages import Packages
 VALUES_MAX: Final = 2_000
 """In one variable. A list of stop words or of countries fits."""
 PARTS_SEARCHED: Final = 100_000
-_PUBLIC: Final = "and every user can read a model's files"
 CHARACTERS_MAX: Final = 20_000
 _SECRET_NAME: Final = re.compile(
     r"(^|_)(secrets?|passw(or)?d|credentials?|(api|access|private|secret)_?key)(_|$)", re.IGNORECASE
@@ -45,7 +44,7 @@ _KEY_NAME: Final = re.compile(r"(^|_)(token|key|pass|auth)$", re.IGNORECASE)
 _KEY: Final = re.compile(r"(?=.*\d).{8,}|.{20,}", re.DOTALL)
 _SECRET: Final = re.compile(r"://[^/\s:@]*:[^/\s@]+@|PRIVATE KEY-----|^Bearer \S{8}|" + LOGIN_PREFIX)
 _TRAINING_ROWS: Final = ("_fit_X", "support_vectors_", "X_train_", "X_fit_")
-"""Where scikit-learn's estimators keep rows."""
+"""Where scikit-learn's estimators, and so their subclasses, keep the rows that they need."""
 _BY_VALUE: Final = threading.Lock()
 """cloudpickle has one list of such modules for the whole process."""
 
@@ -57,7 +56,6 @@ class Contents:
     modules: set[str] = field(default_factory=set)  # those that it imports
     code: set[str] = field(default_factory=set)
     variables: set[str] = field(default_factory=set)
-    rows: set[str] = field(default_factory=set)  # the attributes of estimators that hold training rows
     names: set[str] = field(default_factory=set)  # all that its code mentions
 
 
@@ -122,8 +120,6 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             raise InvalidArgument(f"{value.__qualname__} cannot be saved with its cache: remove that decorator")
         elif hasattr(type(value), "fit"):
             self._estimator(value)
-        elif is_table(value):
-            self._contents.rows.add(self.holder())
         return super().reducer_override(value)
 
     def _estimator(self, step: Any) -> None:
@@ -131,13 +127,13 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         is_custom = self._is_local(type(step).__module__) or type(step).__name__ == "FunctionTransformer"
         for name, value in getattr(step, "__dict__", {}).items():
             self._holders[id(value)] = where = f"{type(step).__name__}.{name}"
-            if name in _TRAINING_ROWS or (name == "X_" and not is_custom):
-                self._contents.rows.add(where)
-            elif is_custom:
+            if is_custom and name not in _TRAINING_ROWS:
                 for key, part in islice(_parts(name, value, set()), PARTS_SEARCHED):
                     self._holders[id(part)] = where
                     if what := self._private(key, part):
-                        raise InvalidArgument(f"{where} holds {what}, {_PUBLIC}: keep only what predictions need")
+                        raise InvalidArgument(
+                            f"{where} holds {what}, and would be uploaded: keep only what predictions need"
+                        )
 
     def _is_local(self, module: str) -> bool:
         """Any other module is noted as a requirement."""
@@ -205,8 +201,8 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             dangers = (self._private(key, part) or _bulk(part) for key, part in parts)
             if what := next(filter(None, dangers), f"more than {VALUES_MAX:,} values" * (len(parts) > VALUES_MAX)):
                 raise InvalidArgument(
-                    f"{user} uses {name}, which holds {what}, {_PUBLIC}: let it use only the values that it needs, or "
-                    "pass a public lookup table as a parameter of its step, such as kw_args"
+                    f"{user} uses {name}, which holds {what}, and would be uploaded: let it use only the values that it "
+                    "needs, or pass a lookup table as a parameter of its step, such as kw_args"
                 )
             if parts and value is not None:
                 self._contents.variables.add(name)

@@ -1,5 +1,5 @@
 # The state of each stream, in two small files of the store: what admins have asked for, and which
-# node has it. Every user can read them.
+# node has it.
 #
 # Rule 1: every change is a compare-and-swap on the file's version, so of two claims one wins.
 # Rule 2: the store keeps all versions of a system file until it is deleted. Nodes write claims for

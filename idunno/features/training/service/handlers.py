@@ -1,7 +1,7 @@
 # The training RPCs. Any node serves them from the file store, and fetches the output of a running
 # training from its worker.
 #
-# Rule 1: as with jobs, users see only their own, and only the owner or an admin cancels one.
+# Rule 1: users see and cancel their own, and those of the models that they own or co-own.
 from __future__ import annotations
 
 import asyncio
@@ -17,7 +17,8 @@ import msgspec
 from idunno.base.errors import Conflict, Exhausted, IdunnoError, InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import check_file_name, check_label
 from idunno.base.times import iso_time
-from idunno.coordinator.state_machine.permissions import check_read, owns
+from idunno.coordinator.state_machine.reading import check_read, owns
+from idunno.coordinator.state_machine.schema.team_commands import USER
 from idunno.features.audit.service import record_change
 from idunno.features.training.api import (
     CANCEL_TRAINING,
@@ -166,7 +167,7 @@ class TrainingService:
 
     async def _list(self, call: Call[ListTrainings]) -> Trainings:
         await self._node.cluster.read(left_s(call))
-        seen = [one for one in await self._records.all(PREFIX) if _may_see(call.actor, one)]
+        seen = [one for one in await self._records.all(PREFIX) if self._may_see(call.actor, one)]
         wanted = [one for one in seen if one.owner == call.actor.name or not call.request.own]
         return Trainings(list(await asyncio.gather(*map(self._present_info, wanted))))
 
@@ -187,9 +188,18 @@ class TrainingService:
 
     async def _read(self, training: str, actor: Actor) -> Training:
         found = await self._records.read(_check_id(training))
-        if not _may_see(actor, found):
+        if not self._may_see(actor, found):
             raise PermissionDenied(f"training {training} belongs to {found.owner}; see your own: `idunno trainings`")
         return found
+
+    def _may_see(self, actor: Actor, one: Training) -> bool:
+        machine = self._node.machine
+        if actor.role is not Role.USER or machine.shares.allows(actor, USER, one.owner, one.owner):
+            return True
+        # One from before the model's versions may have been for a former owner of the name.
+        at_ms = one.finished_ms if one.model_version else one.submitted_ms
+        is_of_model = any(version.created_ms <= at_ms for version in machine.registry.versions(one.model))
+        return is_of_model and owns(machine, actor, one.model)
 
     def _info(self, one: Training, reason: str = "") -> TrainingInfo:
         """`reason`: what its worker reports."""
@@ -212,10 +222,6 @@ class TrainingService:
             version=one.model_version,
             reason="; ".join(filter(None, (one.reason, reason))),
         )
-
-
-def _may_see(actor: Actor, training: Training) -> bool:
-    return actor.role is not Role.USER or actor.name == training.owner
 
 
 def _noun(prefix: str) -> str:

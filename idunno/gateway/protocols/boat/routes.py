@@ -112,6 +112,6 @@ class _Prediction(HttpPrediction):
         output = outputs.values[0] if len(outputs.values) == 1 else b"[%b]" % b",".join(outputs.values)
         fields = {"query_id": outputs.number, "output": msgspec.Raw(output), "default": bool(outputs.default)}
         body = msgspec.json.encode(fields)
-        # Boat logs the output. Here every user may search the log, so it only names the job.
+        # Boat logs the output. Our logs hold no responses, so this only names the job.
         log.info("query answered", extra={"query_id": outputs.number, "job": outputs.job})
         self.request.respond(body, headers=b"content-" + location(outputs.job))

@@ -76,7 +76,8 @@ async def test_outputs_in_sdfs_belong_to_the_owner(tmp_path):
     async with running(tmp_path) as nodes:
         file = await nodes.write("sdfs:out/", "part", b"x", user="bob")
         assert nodes.world.machine.namespace.latest("out/part").owner == "bob"
-        assert await nodes.read("sdfs:out/", file) == b"x"
+        with pytest.raises(PermissionDenied, match="bob"):
+            await nodes.read("sdfs:out/", file)
         for call in (nodes.write("sdfs:out/", "part", b"y", file.version), nodes.store.delete("sdfs:out/", [file])):
             with pytest.raises(PermissionDenied, match="belongs to bob"):
                 await call
@@ -109,9 +110,7 @@ async def test_each_call_has_the_present_rights(tmp_path, url):
         assert (await nodes.call(LOCATIONS, Empty())).own == [url]
         assert (await nodes.call(LOCATIONS, Empty(), BOB)).locations == []
         assert await nodes.store.list("sdfs:") == []
-        await nodes.service.check("alice", url[:-1], "sdfs:out/", share_results=True)
-        with pytest.raises(PermissionDenied, match="--share-results"):
-            await nodes.service.check("alice", url[:-1], "sdfs:out/", share_results=False)
+        await nodes.service.check("alice", url[:-1], "sdfs:out/", share_results=False)
 
         staged = await nodes.store.stage(url, "part", nodes.local())
         await nodes.add(url)

@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import Conflict, InvalidArgument
-from idunno.coordinator.state_machine import permissions
+from idunno.coordinator.state_machine import reading
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.dataset_commands import SubmitDataset
 from idunno.coordinator.state_machine.schema.names import input_name
@@ -39,7 +39,7 @@ def test_input_is_dropped_after_success_and_a_retry_finds_the_job(world):
     world.do(done("a", 1, 1), SYSTEM)
     assert world.machine.namespace.usage.of_job("a") == 3 + 3
     assert ROWS not in world.machine.references
-    assert [permissions.may_read(INPUT, actor, world.machine) for actor in (ALICE, BOB)] == [True, False]
+    assert [reading.may_read(INPUT, actor, world.machine) for actor in (ALICE, BOB)] == [True, False]
     assert start(world).state == "success"
     world.do(c.ForgetJob("a"))
     assert world.machine.namespace.usage.by_kind["jobs"] == 0

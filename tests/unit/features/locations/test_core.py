@@ -72,6 +72,7 @@ def test_results_get_no_more_readers_than_their_input():
     locations = [LAKE, Location(url="s3://b/lake/out/open/", users=("bob",))]
     check_readers(locations, "s3://b/lake/in", "s3://b/lake/out/closed/")
     check_readers(locations, "sdfs:in", "s3://b/lake/out/open/")
-    for output in ("sdfs:out/", "s3://b/lake/out/open/x/", "s3://b/lake/out/"):
+    check_readers(locations, "s3://b/lake/in", "sdfs:out/")
+    for output in ("s3://b/lake/out/open/x/", "s3://b/lake/out/"):
         with pytest.raises(PermissionDenied, match="--share-results"):
             check_readers(locations, "s3://b/lake/in", output)

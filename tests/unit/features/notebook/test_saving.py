@@ -12,7 +12,6 @@ import numpy as np
 import pandas as pd
 import pytest
 from sklearn.linear_model import Ridge
-from sklearn.neighbors import KNeighborsRegressor
 from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import FunctionTransformer
 
@@ -108,11 +107,6 @@ def test_levels_that_code_needs_are_found_with_one_row(save, tmp_path):
     model = pipeline(lambda table: table["who"].cat.codes.to_frame())
     assert "categories of who are stored" in save(model, X[:1]).notes[0]
     assert idunno.load(tmp_path).predict({"size": 0, "who": "MARKER2"}) == pytest.approx(model.predict(X[2:3]))
-
-
-def test_rows_in_the_model_get_a_warning(save):
-    assert "_fit_X" in save(KNeighborsRegressor().fit(sizes(X), SIZES), sizes(X)).notes[0]
-    assert "kw_args" in save(pipeline(sizes, kw_args={"unused": PRICES})).notes[0]
 
 
 def test_another_python_refuses_the_functions_by_name(save, tmp_path, monkeypatch):
