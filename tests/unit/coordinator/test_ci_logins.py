@@ -8,7 +8,7 @@ from idunno.base.errors import Conflict, PermissionDenied
 from idunno.coordinator import ci_logins
 from idunno.coordinator.api import NewCiLogin
 from idunno.coordinator.backup_file import without_secrets
-from idunno.coordinator.owners import always_reserved, left_out_access
+from idunno.coordinator.owners import left_out_access, reserved_owners
 from idunno.coordinator.refounding import Founding, refound
 from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.ownership import owner_of
@@ -84,7 +84,7 @@ def test_ci_never_becomes_the_owner(world: World) -> None:
 def test_a_restore_without_keys_keeps_the_user_and_its_shares(world: World) -> None:
     world.machine = machine = machine_from(snapshot_of(without_secrets(world.machine)))
     assert left_out_access(machine)["ci_missing"] == ["ci"]
-    founding = Founding("f" * 32, bytes(32), tuple(machine.roster.nodes()), (), tuple(always_reserved(machine)))
+    founding = Founding("f" * 32, bytes(32), tuple(machine.roster.nodes()), (), tuple(reserved_owners(machine)))
     refound(machine, founding, world.now_ms, jobs_go_on=False)
     world.log.append(b"")  # the founding takes an index
     world.do(login("two"), ADMIN)

@@ -4,7 +4,7 @@ import pytest
 
 from idunno.base.errors import InvalidArgument, PermissionDenied
 from idunno.coordinator.links import linked_from, why_closed
-from idunno.coordinator.owners import always_reserved
+from idunno.coordinator.owners import reserved_owners
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.team_commands import Share, Transfer
 from idunno.features.refusals.api import VersionReport
@@ -152,7 +152,7 @@ def test_after_a_recovery_no_stranger_logs_in_as_the_owner_of_a_target(world):
     deploy(world, NO_ACCESS, BOB)
     for command in (LINK, c.Undeploy("m")):
         world.do(command, ROOT)
-        assert "bob" in [one.name for one in always_reserved(world.machine)]
+        assert "bob" in [one.name for one in reserved_owners(world.machine)]
 
 
 @pytest.mark.parametrize(

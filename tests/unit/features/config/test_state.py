@@ -7,7 +7,7 @@ import pytest
 
 from idunno.base.errors import Conflict, IdunnoError, PermissionDenied
 from idunno.coordinator.backup_file import for_a_report
-from idunno.coordinator.owners import always_reserved
+from idunno.coordinator.owners import reserved_owners
 from idunno.coordinator.refounding import Founding, refound
 from idunno.coordinator.state_machine import trust
 from idunno.coordinator.state_machine.hand_over import public_owners
@@ -204,10 +204,10 @@ def test_only_an_admin_gives_the_owner_the_secrets_of_a_former_deployer(world):
     assert given(world, 1) == [b"new"]
 
 
-def test_a_recovery_that_frees_user_names_keeps_the_secrets_of_settings(world):
+def test_a_recovery_keeps_the_secrets_of_settings(world):
     world.do(change(sealed={"DB": b"password"}))
     deploy(world, NO_ACCESS)
-    founding = Founding("new", bytes(32), (), (), tuple(always_reserved(world.machine)))
+    founding = Founding("new", bytes(32), (), (), tuple(reserved_owners(world.machine)))
     refound(world.machine, founding, world.now_ms, jobs_go_on=True)
     assert (serving(world).denied, of_name(world)) == ("", [b"password"])
 
