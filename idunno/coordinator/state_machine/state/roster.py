@@ -486,6 +486,9 @@ class Roster:
             _check_user(user)
             self._check_new_user(user)
         done = self._add_token(key, by, before_ms)
+        if self.is_bound_to_user(self._tokens[key.token]):  # or revoked keys would take the room of all
+            for gone in [one for one in self._tokens.values() if one.created_by == by and one.revoked][:-OWN_KEYS_MAX]:
+                del self._tokens[gone.token]
         if is_new:
             self._store_user(msgspec.structs.replace(user, since_ms=now_ms))
         return done

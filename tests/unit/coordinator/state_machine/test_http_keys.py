@@ -109,6 +109,15 @@ def test_a_user_manages_only_keys_in_her_own_name_and_not_by_a_key() -> None:
     assert world.do(c.AddKey(own, user("alice")), ALICE).changed
 
 
+def test_the_revoked_keys_of_one_user_do_not_fill_the_roster() -> None:
+    world = World.newest()
+    world.do(c.AddUser(user("alice"), "t-user"), SYSTEM)
+    for number in range(2 * r.OWN_KEYS_MAX):
+        world.do(c.AddKey(key(f"own{number}", "alice"), user("alice")), ALICE)
+        world.do(c.RevokeToken(f"own{number}"), ALICE)
+    assert sum(one.user == "alice" for one in world.machine.roster.tokens()) == r.OWN_KEYS_MAX + 1
+
+
 def test_users_get_keys_only_from_version_12_on() -> None:
     world = World()
     world.do(c.RaiseVersion(11), ADMIN)
