@@ -198,6 +198,7 @@ class _Supervisor:
             if is_tcp:  # most clients ask for these
                 new.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 new.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+                new.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 60)
             os.set_blocking(new.fileno(), _is_blocking(call))
             self._replace_socket(call, new)
             self._stand_ins.append(os.fstat(new.fileno()).st_ino)
