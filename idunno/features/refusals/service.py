@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import Unavailable
 from idunno.coordinator.links import why_closed
-from idunno.coordinator.state_machine.permissions import owns
+from idunno.coordinator.state_machine.reading import owns
 from idunno.features.refusals.api import SANDBOX_REPORT, AskReport, SandboxReport, VersionReport
 from idunno.features.refusals.core import History, merged, with_connections, with_volume
 from idunno.models.findings import Finding, Kind
