@@ -519,7 +519,7 @@ async def _read_settings(
     from idunno.client.deploy.hint import offered_gpus
     from idunno.client.deploy.keeping import keep_options
     from idunno.client.fetching.planning import earlier_files
-    from idunno.client.serving.stored import kept_files
+    from idunno.client.serving.stored import previous_version
     from idunno.features.config.client import config_of
     from idunno.models.hosted.config import joined
 
@@ -528,11 +528,11 @@ async def _read_settings(
         kept = await keep_options(cluster, request)
         request = kept.request
         config = joined(await config_of(cluster, request.model), request.inherited)
-        files = await kept_files(cluster, request.model, config)
+        previous = await previous_version(cluster, request.model)
         has_container = not request.project.reset and await remembers_container(cluster, request.model)
         earlier = await earlier_files(cluster, request.model, request.project)
         refusals = await port_refusals(cluster, request)
-        project = replace(request.project, config=config, kept_files=files, ports_need_container=refusals.has_relay)
+        project = replace(request.project, config=config, previous=previous, ports_need_container=refusals.has_relay)
         gpus = await offered_gpus(cluster, request, replace(project, path=str(request.path)))
     return kept._replace(request=replace(request, project=replace(project, offered_gpus=gpus))), has_container, earlier
 

@@ -116,7 +116,7 @@ def project_at(resolved: Resolved, request: DeployRequest, provisions: Provision
         path=path,
         access=provisions.access,
         config=provisions.config,
-        kept_files=provisions.kept_files,
+        previous=provisions.previous,
         is_local=request.project.is_local and not sources.is_remote(resolved.path),
     )
 

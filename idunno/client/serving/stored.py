@@ -21,6 +21,7 @@ from idunno.models.kinds.files import made_file
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.launch import GivenOptions, launch_in
 from idunno.models.kinds.run_files import RunFiles
+from idunno.planner.runs.options import Previous
 from idunno.planner.runs.spec import RecordedFlags, RunSpec, run_spec
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion, StoredModel
 from idunno.sdfs.core.block_id import block_id
@@ -34,10 +35,11 @@ async def serving_version(client: Base, model: str) -> StoredModel | None:
         return None
 
 
-async def kept_files(client: Base, model: str, config: ModelConfig) -> frozenset[str]:
-    """The files that a secret of the name may name. No client can read its value."""
-    serving = await serving_version(client, model) if config.secrets else None
-    return frozenset() if serving is None else frozenset(file.path for file in serving.files)
+async def previous_version(client: Base, model: str) -> Previous:
+    if (serving := await serving_version(client, model)) is None:
+        return Previous()
+    kind = "" if serving.has_failed_to_start else serving.runtime
+    return Previous(kind, frozenset(file.path for file in serving.files))
 
 
 async def stored_spec(client: Base, stored: StoredModel, config: ModelConfig) -> RunSpec:

@@ -67,6 +67,17 @@ def model_flags(
 
 
 @dataclass(frozen=True, slots=True)
+class Previous:
+    """What discovery knows of the version that a deploy replaces."""
+
+    kind: str = ""  # "": none serves
+    files: frozenset[str] = frozenset()
+
+
+NO_PREVIOUS: Final = Previous()
+
+
+@dataclass(frozen=True, slots=True)
 class ProjectOptions:
     """The arguments of a deploy that change the files of its version."""
 
@@ -130,8 +141,12 @@ class ProjectOptions:
     is_local: bool = True  # False: it is uploaded, watched or downloaded, and must not see this process's variables
     ports_need_container: bool = False  # no worker's sandbox can give it any
     offered_gpus: int = 0  # the cards that the project's GPU build needs, if they are free for the caller
-    kept_files: frozenset[str] = frozenset()
-    """The files of the serving version, if the name has secrets: their values may name any."""
+    previous: Previous = NO_PREVIOUS
+
+    @property
+    def kept_files(self) -> frozenset[str]:
+        """The files that a secret of the name may name. No client can read its value."""
+        return self.previous.files if self.config.secrets else frozenset()
 
     @property
     def variables(self) -> dict[str, str]:

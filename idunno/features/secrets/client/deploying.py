@@ -11,14 +11,14 @@ from blake3 import blake3
 from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
 from idunno.base.text import some_of
 from idunno.client.connection.base import Base
-from idunno.client.serving.stored import kept_files
+from idunno.client.serving.stored import previous_version
 from idunno.features.secrets import api
 from idunno.models.hosted.access import Access, checked_ports
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.variables import READ_AT_START, check_name, checked_variables
 from idunno.models.kinds import FoundModel, kind
 from idunno.planner.runs.env_files import read_env_file
-from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.runs.options import NO_PREVIOUS, Previous, ProjectOptions
 from idunno.planner.runs.spec import RunSpec
 from idunno.wire.calls import Empty
 
@@ -30,7 +30,7 @@ class Provisions:
     access: Access
     env_file: api.SealedEnv
     config: ModelConfig  # of the name
-    kept_files: frozenset[str] = frozenset()  # as in ProjectOptions
+    previous: Previous = NO_PREVIOUS
     values: Mapping[str, str] = field(default_factory=dict, repr=False)  # those that `env_file` seals
 
     def fingerprint(self, of_model: str) -> str:
@@ -67,7 +67,7 @@ async def provisions_of(
         await client._check_upgraded(api.SINCE, "a version with secrets or a network")
     await check_has_secrets(client, names)
     sealed = await client._call(api.SEAL_ENV, api.EnvFile(model, values)) if values else api.SealedEnv()
-    return Provisions(access, sealed, config, await kept_files(client, model, config), values)
+    return Provisions(access, sealed, config, await previous_version(client, model), values)
 
 
 async def with_secrets(client: Base, model: str, provisions: Provisions, secrets: Mapping[str, str]) -> Provisions:

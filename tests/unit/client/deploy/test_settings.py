@@ -17,7 +17,7 @@ from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.repositories import Choices
 from idunno.models.kinds.run_files import RunFiles
 from idunno.planner.projects.find import find_project
-from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.runs.options import Previous, ProjectOptions
 from idunno.planner.runs.spec import RecordedFlags, run_spec
 
 
@@ -67,7 +67,7 @@ def test_a_file_that_a_secret_may_name_is_sent_only_if_it_already_serves(tmp_pat
     files = {".env": "TABLE=a.csv\nDB=sqlite:///dev.db", ".idunnoignore": "b.csv"}
     files |= dict.fromkeys(["a.csv", "b.csv", "dev.db", "secrets.json"], "1")
     kept = frozenset({"a.csv", "b.csv", "secrets.json", "gone.csv"})
-    found = app_with(tmp_path, files, config=ModelConfig(secrets=("DB", "TABLE")), kept_files=kept)
+    found = app_with(tmp_path, files, config=ModelConfig(secrets=("DB", "TABLE")), previous=Previous("web", kept))
     assert {file.name for file in found.files} & files.keys() == {"a.csv"}
     [warning] = found.warnings
     assert "`!dev.db`" in warning
