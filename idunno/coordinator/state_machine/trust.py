@@ -19,7 +19,8 @@ from msgspec.structs import replace
 from idunno.base.errors import Exhausted, NotFound, PermissionDenied
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
 from idunno.coordinator.state_machine.ownership import owner_of
-from idunno.coordinator.state_machine.permissions import owns, present_actor
+from idunno.coordinator.state_machine.permissions import present_actor
+from idunno.coordinator.state_machine.reading import owns
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.commands import Deploy
 from idunno.coordinator.state_machine.schema.names import model_directory

@@ -3,7 +3,7 @@
 #
 # Rule 1: the settings are validated whenever they are made or read, so by the worker too.
 # Rule 2: an error never quotes an address or the value of `key_env`. Either may hold a secret, and
-#         all users see why a deploy has failed.
+#         the cluster stores why a deploy has failed.
 from __future__ import annotations
 
 import re

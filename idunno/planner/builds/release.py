@@ -32,13 +32,12 @@ def web_for_own_image(build: Build) -> Words:
 
 
 def with_release(build: Build, command: Words, options: ProjectOptions) -> Words:
-    """`command` of the project's own image, after the release. Every user can read the result,
-    unlike the image. Raises InvalidArgument."""
+    """`command` of the project's own image, after the release. The version stores the result."""
     release = build.procfile.release if build.procfile else ""
     is_of_project = not (options.command or options.arguments) and (release or web_for_own_image(build))
     if _has_credentials(release, *(command if is_of_project else ())):
         raise InvalidArgument(
-            f"with `--release`, every user can read the release and the server's command: {_HIDE_CREDENTIALS}; "
+            f"with `--release`, the release and the server's command are stored unencrypted: {_HIDE_CREDENTIALS}; "
             "if the server's command only seems to have one, repeat it with `--command`"
         )
     return after_steps([as_step(release)] if release else [], command)

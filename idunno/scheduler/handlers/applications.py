@@ -9,10 +9,10 @@ import msgspec
 from idunno.base.errors import Conflict, NotFound
 from idunno.coordinator.links import linked_from
 from idunno.coordinator.ports import Cluster
-from idunno.coordinator.state_machine import permissions
+from idunno.coordinator.state_machine import permissions, reading
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.model_changes import check_undeploy
-from idunno.coordinator.state_machine.permissions import may_read
+from idunno.coordinator.state_machine.reading import may_read
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import check_modes, variants
 from idunno.coordinator.state_machine.schema.names import is_private, tracking_name
@@ -227,7 +227,7 @@ def has_weaker_author(machine: ClusterStateMachine, record: ModelRecord, caller:
         return True
     needs_admin = caller.may(Role.ADMIN) and not record.configured.allows_images
     return not all(
-        author.may(Role.ADMIN if needs_admin else Role.USER) and permissions.owns(machine, author, record.model)
+        author.may(Role.ADMIN if needs_admin else Role.USER) and reading.owns(machine, author, record.model)
         for author in (permissions.present_actor(machine.roster, name) for name in names)
     )
 

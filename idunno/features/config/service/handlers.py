@@ -9,7 +9,7 @@ import msgspec
 
 from idunno.base.errors import Conflict, NotFound, NotReady, PermissionDenied
 from idunno.coordinator.ports import is_forwarded
-from idunno.coordinator.state_machine import fitting, permissions, trust
+from idunno.coordinator.state_machine import fitting, permissions, reading, trust
 from idunno.coordinator.state_machine.ownership import owner_of
 from idunno.coordinator.state_machine.schema.configs import SetConfig, Takeover
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord
@@ -102,7 +102,7 @@ class ConfigService:
             return Restarts()
         following = following_settings(machine, model)
         versions = [one for one in machine.versions_in_use(model) if one in following and not one.unloaded_by]
-        if versions and not permissions.owns(machine, call.actor, model):  # an error may quote its log
+        if versions and not reading.owns(machine, call.actor, model):  # an error may quote its log
             raise PermissionDenied(f"model {model} belongs to {versions[0].owner}: ask that user or an admin")
         loading = [version for version in versions if not await self._try_if_unloaded(version)]
         found = await self._secrets.restarts_of(versions, api.CONFIG_RESTARTS, call)

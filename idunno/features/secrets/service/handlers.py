@@ -14,7 +14,7 @@ from idunno.base.times import iso_time
 from idunno.coordinator.owners import model_owners
 from idunno.coordinator.ports import is_forwarded
 from idunno.coordinator.state_machine import trust
-from idunno.coordinator.state_machine.permissions import owns
+from idunno.coordinator.state_machine.reading import owns
 from idunno.coordinator.state_machine.schema.effects import Effect, RosterChanged, SecretSet
 from idunno.coordinator.state_machine.schema.records import MOVED, ModelRecord, deployer_of
 from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret
