@@ -201,7 +201,7 @@ def up(
 @command("down", section=Section.CLUSTER, brief="stop a local cluster", example="idunno down")
 @dir_option("The cluster's directory. [default: WHERE]")
 @click.option("--purge", is_flag=True, help="Delete DIR afterwards, with all data of the cluster.")
-@click.option("--yes", is_flag=True, help="Confirm --purge, and do not offer apps a volume.")
+@click.option("--yes", is_flag=True, help="Confirm --purge, as --dir does in a script; offer apps no volume.")
 def down(directory: str | None, purge: bool, yes: bool) -> None:
     """Stop the cluster of this machine. Its data stays, and `idunno up` starts it again."""
     from idunno.features.discarded.cli import before_down
@@ -209,7 +209,7 @@ def down(directory: str | None, purge: bool, yes: bool) -> None:
     from idunno.node.directory.holder import ELSEWHERE
 
     where = local_directory(directory)
-    what = _purged(where, yes=yes) if purge else ""
+    what = _purged(where, named=directory is not None, yes=yes) if purge else ""
     if not purge:
         before_down(where, yes=yes)
     response = up_and_down.down(where, purge)
@@ -226,8 +226,9 @@ def _warn_of_kills(response: dict[str, Any]) -> None:
         note(f"warning: {line}")
 
 
-def _purged(where: Path, *, yes: bool) -> str:
-    """Ask the user to agree to a purge. Returns what it deletes. Raises InvalidArgument, Exit."""
+def _purged(where: Path, *, named: bool, yes: bool) -> str:
+    """Ask the user to agree to a purge; a script does so by naming the directory. Returns what it
+    deletes. Raises InvalidArgument, Exit."""
     from idunno.node.admin.purge import content
 
     found = content(where)
@@ -235,7 +236,8 @@ def _purged(where: Path, *, yes: bool) -> str:
     counts += [render.counted(found.files, "file")] if found.files is not None else []
     what = f"{', '.join(counts)}, {'' if found.whole else 'more than '}{render.size(found.bytes)}"
     what += f", and {render.size(found.log_bytes)} that the replicated log holds or reserves" if found.log_bytes else ""
-    confirm(f"delete the cluster in {where} with all its data ({what})", yes=yes, refusal=InvalidArgument)
+    is_agreed = yes or (named and not can_ask())
+    confirm(f"delete the cluster in {where} with all its data ({what})", yes=is_agreed, refusal=InvalidArgument)
     return what
 
 

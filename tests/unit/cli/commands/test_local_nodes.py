@@ -76,17 +76,17 @@ def test_a_cluster_on_this_machine(idunno: Terminal, tmp_path: Path, monkeypatch
     assert len(calls) == 6
 
 
-def test_a_purge_without_a_terminal_needs_yes(idunno: Terminal, cluster: Path) -> None:
+def test_a_purge_without_a_terminal_wants_to_hear_which_cluster(idunno: Terminal, cluster: Path) -> None:
     refused = idunno("down", "--purge", stdin="yes\n")
     assert refused.status == 1
     assert "(1 node, " in refused.error
     assert "--yes" in refused.error
     assert cluster.exists()
-    assert idunno("down", "--purge", "--dir", str(cluster)).status == 1
+    assert idunno("down", "--purge", "--json").status == 1
     assert cluster.exists()
     assert (
         f"{cluster} was stopped; its data was deleted: 1 node"
-        in idunno.ok("down", "--purge", "--dir", str(cluster), "--yes").out
+        in idunno.ok("down", "--purge", "--dir", str(cluster)).out
     )
     assert not cluster.exists()
 
@@ -97,6 +97,7 @@ def test_a_purge_by_yes_needs_no_directory(idunno: Terminal, cluster: Path) -> N
 
 
 def test_a_purge_on_a_terminal_is_asked_for(idunno: Terminal, cluster: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("idunno.cli.commands.local_nodes.can_ask", lambda: True)
     monkeypatch.setattr("idunno.cli.common.running.can_ask", lambda: True)
     questions: list[str] = []
 
