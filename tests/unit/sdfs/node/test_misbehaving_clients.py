@@ -360,9 +360,8 @@ async def test_a_block_of_a_job_is_for_its_client_whoever_knows_its_name(size: i
         if size > 4096:  # smaller ones come with `stat`, never by their name
             assert await _read_block(world, USER, content) == content
         assert await _read_block(world, Actor("root", Role.ADMIN), content) == content
-        assert await _read_block(world, Actor("rita", Role.READER), content) == content
-        await world.put(content_of(50_000, 1), "public")
-        assert await _read_block(world, OTHER, content_of(50_000, 1)) == content_of(50_000, 1)
+        with pytest.raises(PermissionDenied):
+            await _read_block(world, Actor("rita", Role.READER), content)
         if size > 4096:
             await world.client(OTHER).put(source_of(content), "the-same")  # then he knows it anyhow
             assert await _read_block(world, OTHER, content) == content

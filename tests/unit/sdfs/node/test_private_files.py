@@ -77,8 +77,8 @@ async def test_the_right_to_read_follows_shares_and_transfers(size: int) -> None
 
 async def test_who_takes_a_name_during_an_upload_gets_nothing_of_it() -> None:
     async with uploaded() as world:
-        await world.put(b"x", "public")
-        deploy(world, "app", "public", BOB)
+        await world.client(BOB).put(source_of(b"x"), "bobs")
+        deploy(world, "app", "bobs", BOB)
         assert await readers(world) == {ALICE, ADMIN}
 
 
@@ -155,10 +155,3 @@ async def test_a_removed_layer_stays_private_until_its_blocks_are_swept(size: in
         for actor in (BOB, READER):
             with pytest.raises(PermissionDenied):
                 await world.client(actor).fetch(blocks, appending_to(bytearray()), what="a layer")
-
-
-async def test_below_version_9_a_reader_reads_every_block() -> None:
-    async with World(1) as world:
-        world.apply(c.RaiseVersion(8), ADMIN)
-        await world.put(CONTENT, LAYER, system=True)
-        assert await read(world.client(READER), LAYER) == CONTENT

@@ -115,7 +115,7 @@ async def test_what_was_put_for_a_job_or_a_model_that_never_came_goes_after_a_da
 
         async def left() -> list[str]:
             await asyncio.sleep(2 * JOBS_S)
-            return [row.name for row in await world.client().ls(".idunno/")]
+            return [row.name for row in await world.client(ADMIN).ls(".idunno/")]
 
         signatures = [signature_name("gone", 1), signature_name("m", 1), signature_name("m", 2), signature_name("m", 3)]
         signatures.append(environment_folder([]) + "lists.json")  # of m, which has no requirements
