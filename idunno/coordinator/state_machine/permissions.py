@@ -14,17 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from idunno.base.errors import Conflict, PermissionDenied
 from idunno.base.ids import ENDPOINT, NodeId, check_file_name
 from idunno.coordinator.state_machine.ownership import creator, owner_of
-from idunno.coordinator.state_machine.reading import (
-    check_read,
-    files_read,
-    has_private_errors,
-    may_read,
-    owns,
-    sees,
-    sees_all,
-    unreadable,
-    was_readable,
-)
+from idunno.coordinator.state_machine.reading import check_read, files_read, may_read, owns, unreadable, was_readable
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands, key_commands, retention_commands, volumes
 from idunno.coordinator.state_machine.schema.applications import variants
@@ -57,8 +47,6 @@ from idunno.wire.calls import Actor, Role
 if TYPE_CHECKING:
     from idunno.coordinator.state_machine.machine import ClusterStateMachine
     from idunno.coordinator.state_machine.state.roster import Roster
-
-__all__ = ["check_read", "has_private_errors", "may_read", "owns", "sees", "sees_all"]
 
 Check = Callable[[Any, Actor, "ClusterStateMachine"], None]
 

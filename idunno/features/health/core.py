@@ -76,7 +76,7 @@ def lost_state(model: str, reason: str, node: str) -> Attention:
 
 
 def unsaved_database(model: str) -> Attention:
-    """The entry names no file, since any reader sees it."""
+    """The entry names no file, since notifications carry it out of the cluster."""
     why = (
         "Each restart, deploy or crash takes its new rows away. Its owner sees the file, and the command for a volume "
         f"that takes it over. If the rows need not last, run `idunno config {model} --ephemeral`."
@@ -99,7 +99,7 @@ def failed_setup(model: str, version: int, error: str, node: str) -> Attention:
 
 
 def drifted_model(model: str) -> Attention:
-    """The entry names no column, since any reader sees it."""
+    """The entry names no column, since notifications carry it out of the cluster."""
     why = "Its owner and admins can see what has changed."
     return Attention("soon", f"{model} has drifted", why, f"idunno drift {model}", model=model, kind="drift")
 

@@ -165,7 +165,7 @@ class Pump:
         self._report_draining(messages, outcomes)
 
     def _report_draining(self, messages: Sequence[Message], outcomes: Sequence[Outcome]) -> None:
-        """Every user can read this, and an error may quote its message. So none is repeated."""
+        """The cluster stores this, and an error may quote its message. So none is repeated."""
         last = None
         for message, outcome in zip(messages, outcomes, strict=True):
             if outcome is not _TOMBSTONE:
