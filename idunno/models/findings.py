@@ -79,7 +79,7 @@ class Remedy(msgspec.Struct, frozen=True, omit_defaults=True):
     ports: tuple[int, ...] = ()
     links: tuple[str, ...] = ()  # as `--link` takes them
     volumes: tuple[str, ...] = ()
-    env: tuple[tuple[str, str], ...] = ()  # every user may read these values
+    env: tuple[tuple[str, str], ...] = ()
     health_path: bool = False
     stop_timeout_s: int = 0
     release: bool = False
@@ -107,7 +107,7 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     text: str
     remedy: Remedy = Remedy()
     subject: str = ""  # the variable, path, module or service
-    public_text: str = ""  # for all users, if `text` may have a private word
+    public_text: str = ""  # as a version stores it, if `text` may have a credential
     offers: tuple[Offer, ...] = ()
 
     def __str__(self) -> str:

@@ -24,8 +24,8 @@ from idunno.planner.builds.here_documents import HERE_DOCUMENT, without_here_doc
 from idunno.planner.builds.own_build import OwnBuild
 from idunno.planner.builds.selection import Selection
 from idunno.planner.dockerfiles.writing import WrittenDockerfile, write_dockerfile
+from idunno.planner.projects.commands import procfile_in
 from idunno.planner.projects.folder import HIDDEN
-from idunno.planner.projects.procfiles import procfile_in
 from idunno.planner.projects.services import on_its_image
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts.private_values import as_digested

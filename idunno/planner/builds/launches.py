@@ -16,6 +16,8 @@ from idunno.planner.builds.release import release_findings, web_for_own_image, w
 from idunno.planner.projects import variables
 from idunno.planner.projects.commands import commands_of, file_of
 from idunno.planner.projects.differences import READS_ENV_FILE, bounded, lacking_env_files
+from idunno.planner.projects.needed_files import RunningCode
+from idunno.planner.projects.scripts import reached
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts import private_values, servers, unapplied
 from idunno.planner.starts.chains import after_steps
@@ -126,6 +128,21 @@ class ContainerStart:
             folder.root, [one for one in read if one not in sent], self._options, self.secrets
         )
 
+    def needed_files(self) -> list[Finding]:
+        """The refusals for the files that the image lacks. Raises InvalidArgument, OSError."""
+        if (build := self._build) is None:
+            return []
+        folder, context = build.project.folder, build.context
+        start = [
+            build.text,
+            " ".join(self.replacement or self.command),
+            *(" ".join(one.words) for one in self._steps()),
+        ]
+        scripts = (file_of(folder, self._recipe, one) for one in re.findall(r"[\w./-]+\.(?:py|sh)\b", " ".join(start)))
+        texts = [*start, *dict(self._modules()).values(), *map(folder.text, filter(None, scripts))]
+        texts += map(repr, (self.variables | self._options.variables).values())
+        return list(RunningCode(context.root, texts, context.entries, self._options).refusals(context.left_out))
+
     def _own_variables(self) -> variables.Variables:
         """Those of its service. The image applies its own ENV, and one that idunno writes has all
         but the credentials."""
@@ -182,8 +199,7 @@ class ContainerStart:
         scripts = [word for step in self._steps() for word in step.words if word.endswith(".py")]
         files = [self._commands[0].file] if self._commands else [file_of(folder, self._recipe, one) for one in scripts]
         for file in filter(None, files):
-            modules, _ = folder.imported(file)
-            yield from ((name, folder.text(name)) for name in modules)
+            yield from ((name, folder.text(name)) for name in reached(folder, file, self.variables.values()))
 
     def _of_image(self) -> Iterator[Finding]:
         source, check = self._recipe.source, self._config.healthcheck or {}

@@ -9,6 +9,7 @@ import shlex
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -42,6 +43,9 @@ from idunno.planner.needs.route_words import route_words
 from idunno.planner.projects.differences import left_out_env_file
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.runs.supplied import names_in
+
+_WITHOUT_EFFECT: Final = ("PYTHONUNBUFFERED", "PYTHONDONTWRITEBYTECODE", "PYTHONFAULTHANDLER")
+"""They change no response, so a worker of the previous release may leave them unset."""
 
 
 def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint: str = "") -> FoundModel:
@@ -108,8 +112,8 @@ def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint
         WEB,
         [*plan.files, made_file(ENTRY, json.dumps(entry).encode())],
         [f"{framework} keeps its sessions in one process, so its command counts as one worker"] if framework else [],
-        machine_version=DEFAULTS_SINCE if launch.defaults else since,
-        findings=[*left_out, *map(Finding.plain, _warnings(plan, container)), *differences],
+        machine_version=DEFAULTS_SINCE if launch.defaults.keys() - _WITHOUT_EFFECT else since,
+        findings=[*left_out, *start.needed_files(), *map(Finding.plain, _warnings(plan, container)), *differences],
         unused_env_file=env_file,
         secrets=start.secrets,
         image=image,

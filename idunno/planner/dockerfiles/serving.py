@@ -20,11 +20,10 @@ from idunno.planner.dockerfiles.project import Project
 from idunno.planner.dockerfiles.syntax import in_app
 from idunno.planner.projects import apps, own_servers, scripts, starting
 from idunno.planner.projects.apps import ASIDE, App
-from idunno.planner.projects.commands import GUNICORN_CONFIG, commands_of, recipes_in, steps_of
+from idunno.planner.projects.commands import GUNICORN_CONFIG, commands_of, procfile_in, recipes_in, steps_of
 from idunno.planner.projects.declarations import Declarations
 from idunno.planner.projects.folder import TESTS, Folder, joined, parents
 from idunno.planner.projects.own_servers import OwnServer
-from idunno.planner.projects.procfiles import procfile_in
 from idunno.planner.projects.saved_models import SHOWN_MAX
 from idunno.planner.projects.web_app import launch_of
 from idunno.planner.starts.chains import as_step

@@ -6,7 +6,7 @@ from __future__ import annotations
 import math
 import posixpath
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
@@ -221,3 +221,9 @@ def _named_targets(server: Invocation, env: Mapping[str, str]) -> list[str]:
     # An unknown option without a value may have taken the app for one.
     taken = [one.value for one in server.options if ":" in one.value]
     return sorted([*named, *taken], key=lambda one: ":" not in one)
+
+
+def procfile_in(folder: Folder, places: Sequence[str]) -> Recipe | None:
+    """The Procfile of the first of these folders that has one."""
+    procfiles = [one for one in recipes_in(folder) if posixpath.basename(one.source).lower() == "procfile"]
+    return next((one for place in places for one in procfiles if posixpath.dirname(one.source) == place), None)

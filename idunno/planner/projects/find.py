@@ -1,6 +1,7 @@
 # Finds what to serve in a path, and applies the deployer's options (decision 76).
 #
-# Rule 1: a model.py, or a model that is packaged for a server, keeps its kind and its files.
+# Rule 1: a model.py, or a model that is packaged for a server, keeps its kind and its files. But
+#         unless it already serves, it yields to an app that the project starts.
 # Rule 2: elsewhere one app wins, or else one model. All else is refused, with a command for each.
 # Rule 3: the fetched files of a version are that version again.
 from __future__ import annotations
@@ -9,7 +10,7 @@ import json
 import os
 import re
 import shlex
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -46,13 +47,14 @@ from idunno.planner.projects.declarations import declared_pythons
 from idunno.planner.projects.differences import READS_ENV_FILE, left_out_env_file
 from idunno.planner.projects.drafts import draft_advice
 from idunno.planner.projects.folder import HIDDEN, Folder, parents
+from idunno.planner.projects.needed_files import RunningCode
 from idunno.planner.projects.private_files import CREDENTIALS, credentials_among, private_files
 from idunno.planner.projects.services import folder_for
 from idunno.planner.projects.web_app import web_version
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.runs.supplied import names_in
 
-_PACKAGED: Final = ("mlflow", "bentoml", "mlserver", "torchserve", "sparkml")
+_PACKAGED: Final = (WITH_OWN_STEPS | {"sparkml"}) - {"python"}
 
 
 def find_project(path: Path, api: str, choices: Choices, options: ProjectOptions) -> FoundModel:
@@ -111,7 +113,7 @@ def _chosen_in(folder: Folder, api: str, choices: Choices, options: ProjectOptio
             raise Refusal.offering(f"{error}; or serve its web app:", _offers(folder, likely, options)) from None
         found = _only_model(folder, error, api, choices, options)
         return _finished(path, found, Launch(), options, folder, is_discovered=True)
-    if likely and _yields_to_app(folder, found):
+    if likely and _yields_to_app(folder, found, likely, options):
         return _of_app(folder, likely, every, options)
     if found.runtime in saved_models.BARE:
         whole(path / _entry(found)["entry"])
@@ -261,10 +263,12 @@ def _offers(folder: Folder, candidates: Sequence[App], options: ProjectOptions) 
     return tuple(replace(options, web=str(app)).offer() for app in candidates[: saved_models.SHOWN_MAX])
 
 
-def _yields_to_app(folder: Folder, found: FoundModel) -> bool:
+def _yields_to_app(folder: Folder, found: FoundModel, likely: Sequence[App], options: ProjectOptions) -> bool:
     """A model file lacks what its app does to each input (rule 2), and a module may be no model."""
     if ENTRY in folder.files:
         return False
+    if any(app.command for app in likely) and options.previous.kind in ("", WEB) and "model.toml" not in folder.files:
+        return True
     if found.runtime != "python":
         return found.runtime not in WITH_OWN_STEPS
     entry = _entry(found)["entry"]
@@ -332,7 +336,11 @@ def _finished(
     found = replace(found, left_out=_left_out(found, folder, is_discovered=is_discovered))
     if is_export or not any(file.name.endswith(".py") for file in found.files):
         return found
-    if (refusal := _unsettled_env_file(root, found, folder, options)) is not None:
+    top, code = folder.root if folder else root.parent, _code_of(found)
+    found = _with_needed_files(top, found, code.values(), options)
+    left_out = found.left_out if folder else [one.name for one in top.glob("*.env*")]
+    read = variables.env_files_read(top, left_out, code, found.env_files)
+    if (refusal := variables.unsettled_env_file(top, read, options, found.secrets)) is not None:
         return replace(found, findings=[refusal, *found.findings], unused_env_file=Path(refusal.subject))
     return found if options.env_file else _with_env_warning(root, found, folder, options)
 
@@ -447,13 +455,15 @@ def _without_private_files(
     )
 
 
-def _unsettled_env_file(
-    root: Path, found: FoundModel, folder: Folder | None, options: ProjectOptions
-) -> Finding | None:
-    top = folder.root if folder else root.parent
-    left_out = found.left_out if folder else [one.name for one in top.glob("*.env*")]
-    read = variables.env_files_read(top, left_out, _code_of(found), found.env_files)
-    return variables.unsettled_env_file(top, read, options, found.secrets)
+def _with_needed_files(root: Path, found: FoundModel, code: Iterable[str], options: ProjectOptions) -> FoundModel:
+    """A refusal takes the place of the warning on its file."""
+    run = found.run_files
+    texts = [*code, *map(repr, run.variables(options.variables).values())]
+    running = RunningCode(root, texts, [file.name for file in found.files], options, run.launch.directory)
+    refusals = {one.subject: one for one in running.refusals(found.left_out)}
+    return replace(
+        found, findings=[*refusals.values(), *(one for one in found.findings if one.subject not in refusals)]
+    )
 
 
 def _with_packages(found: FoundModel, launch: Launch, packages: Packages) -> tuple[FoundModel, Launch]:

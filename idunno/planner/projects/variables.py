@@ -64,7 +64,7 @@ class Variables:
             return
         if _SWITCH.fullmatch(value) or not is_credential(name, value):
             self.defaults[name] = value
-        elif name not in _supplied(options):
+        elif name not in supplied_names(options):
             self.secrets[name] = value
 
 
@@ -94,7 +94,7 @@ def for_sandbox(
             text = f"{name}={value} is not applied"
             found.findings.append(Finding(Kind.SETTING, source, text, Remedy(container=Gain.VARIABLES), name))
         elif (host := _other_service(recipe, name, value)) and (is_named or name == "DATABASE_URL"):
-            found.findings += [] if name in _supplied(options) else [_unreachable(source, name, value, host)]
+            found.findings += [] if name in supplied_names(options) else [_unreachable(source, name, value, host)]
         elif (own := _in_project(folder, recipe, name, value, directory)) is None:
             text = f"the variable {name} is not set, because it names a path of the image: if needed, add `--env`"
             found.findings.append(Finding(Kind.VARIABLE, source, text, Remedy(container=Gain.VARIABLES), name))
@@ -157,7 +157,7 @@ def unset_secret(source: str, name: str) -> Finding:
     return Finding(Kind.VARIABLE, source, text, subject=name)
 
 
-def _supplied(options: ProjectOptions) -> set[str]:
+def supplied_names(options: ProjectOptions) -> set[str]:
     return {*options.variables, *options.config.secrets, *options.access.secret_names}
 
 
@@ -169,10 +169,12 @@ def env_files_read(
     text, above = "\n".join(code.values()), {one for name in code for one in parents(name)}
     names = list(map(joined, declared))
     for name in filter(ENV_FILE.fullmatch, left_out):
-        base = posixpath.basename(name)
-        is_named = base in text and re.search(rf"""(?m)^[^#\n]*["'/]{re.escape(base)}["']""", text)
-        is_in_reach = posixpath.dirname(name) in above or name in text or base != ".env"
-        if is_in_reach and (is_named or (base == ".env" and _LOADS_ENV.search(text))):
+        folder, base = posixpath.split(name)
+        is_named = re.search(rf"""(?m)^[^#\n]*["'/]{re.escape(base)}["']""", text)
+        is_composed = base.startswith(".env.") and re.search(r"""["'/]\.env\.(\{|%s|["'])""", text)
+        is_below = re.search(rf"""\b{re.escape(posixpath.basename(folder))}["'/][^\w\n]*\.env\b""", text)
+        is_in_reach = folder in above or is_below or base != ".env"
+        if is_in_reach and (is_named or is_composed or (base == ".env" and _LOADS_ENV.search(text))):
             names.append(name)
     ignore = IgnoreFile(root)
     paths = [root / name for name in names if ignore.sends(name) is None and not ENV_TEMPLATE.fullmatch(name)]
@@ -212,7 +214,7 @@ def unsettled_env_file(
     given = {*options.config.secrets, *options.access.env_file}
     if options.env_file and options.env_file.is_file():
         given |= names_in(options.env_file)
-    supplied = {*_supplied(options), *given, *of_compose}
+    supplied = {*supplied_names(options), *given, *of_compose}
     names = {path: names_in(path) for path in read}
     supplied |= {"FLASK_APP", "FLASK_ENV", "FLASK_DEBUG", "FLASK_RUN_HOST", "FLASK_RUN_PORT"}  # for `flask run`
     lacking = [path for path in read if names[path] - supplied]

@@ -10,9 +10,11 @@ pytestmark = pytest.mark.cluster
 
 
 def test_only_a_change_of_the_app_is_deployed(tmp_path):
-    def apply(command, variable, code=""):
+    def apply(command, step, code=""):
         """Returns the kept versions. The Dockerfile is not sent: it gives only a difference."""
-        (app / "Dockerfile").write_text(f"FROM python\nENV {variable}=1\nCOPY . .\nCMD gunicorn app:app\n")
+        (app / "Dockerfile").write_text(
+            f"FROM python\nENV PYTHONUNBUFFERED=1\nCOPY . .\nRUN make {step}\nCMD gunicorn app:app\n"
+        )
         (app / "app.py").write_text(f"from flask import Flask\napp = Flask(__name__)\n{code}")
         command("apply", str(file))
         return sorted(cluster.json("models", "a")["versions"])

@@ -20,7 +20,7 @@ from idunno.models.kinds.launch import Launch, launch_in
 from idunno.models.kinds.repositories import Choices
 from idunno.planner.projects import sending
 from idunno.planner.projects.find import find_project
-from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.runs.options import Previous, ProjectOptions
 from tests.unit.planner.projects.finding import PREDICT, Files, _in_a_project, contents, find, sent  # noqa: F401
 
 TOY = "from fastapi import FastAPI\napp = FastAPI()\n"
@@ -249,3 +249,12 @@ def test_the_files_of_a_version_deploy_as_that_version(main: Files) -> None:
     found = find({**main, **files}, env={"A": "1"})
     again = find({f"../export/{name}": content for name, content in contents(found).items()}, "../export")
     assert (again.runtime, fingerprint_of_files(again)) == (found.runtime, fingerprint_of_files(found))
+
+
+@pytest.mark.parametrize(
+    "start", [{"Procfile": "web: gunicorn app:app"}, {"Dockerfile": "FROM python\nCMD python app.py"}]
+)
+@pytest.mark.parametrize(("serving", "kind"), [("", "web"), ("web", "web"), ("python", "python")])
+def test_an_app_that_the_project_starts_wins_over_a_model_py_unless_that_serves(start, serving, kind):
+    files = {"model.py": PREDICT, "app.py": "import flask, model\napp = flask.Flask(__name__)\napp.run()", **start}
+    assert find(files, previous=Previous(serving)).runtime == kind

@@ -8,8 +8,10 @@ from pathlib import Path
 import pytest
 
 from idunno.features.training.client import _given
+from idunno.models.findings import Kind
+from idunno.models.hosted.config import ModelConfig
 from idunno.planner.advice.attempts import plan_attempt
-from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.runs.options import Previous, ProjectOptions
 from tests.unit.planner.projects.finding import PREDICT, _in_a_project, find, sent  # noqa: F401
 
 FLASK = "from flask import Flask\napp = Flask(__name__)\n"
@@ -57,3 +59,83 @@ def test_the_example_that_model_toml_names_is_sent():
 def test_a_training_gets_its_data_without_credentials():
     find({"model.py": PREDICT, ".gitignore": "data/", "data/rows.csv": "", "data/kaggle.json": ""})
     assert [file.name for file in _given(Path("model.py"), None, [Path("data")])] == ["model.py", "data/rows.csv"]
+
+
+QUERY = f"{FLASK}sqlite3.connect('dev.db').execute('select * from users')\n"
+DJANGO = {
+    "manage.py": "",
+    "Procfile": "web: gunicorn shop.wsgi",
+    "shop/__init__.py": "",
+    "shop/wsgi.py": "import os\nfrom django.core.wsgi import get_wsgi_application\n"
+    "os.environ.setdefault('DJANGO_SETTINGS_MODULE', 'shop.settings')\napplication = get_wsgi_application()",
+    "shop/settings.py": "INSTALLED_APPS = []\nROOT_URLCONF = 'shop.urls'\nDATABASES = {'NAME': BASE_DIR / 'dev.db'}",
+    "shop/urls.py": "Item.objects.count()",
+}
+LOCAL = {".gitignore": "*.db", "dev.db": "rows", "data/.gitignore": "*.csv", "data/labels.csv": "a"}
+
+
+def refused(files, *, container=False, path=".", **options):
+    found = find(LOCAL | files, path, **options)
+    found = plan_attempt(ProjectOptions(path=".", container=True, **options)).found if container else found
+    return [one.subject for one in found.findings if one.kind == Kind.UNSETTLED]
+
+
+@pytest.mark.parametrize("container", [False, True])
+@pytest.mark.parametrize(
+    ("files", "name"),
+    [
+        ({"app.py": QUERY}, "dev.db"),
+        (DJANGO, "dev.db"),
+        ({"app.py": f"{FLASK}read_csv(HERE / 'data' / 'labels.csv')"}, "data/labels.csv"),
+    ],
+)
+def test_a_file_that_the_code_needs_must_be_sent_or_ignored(files, name, container):
+    assert refused(files, container=container) == [name]
+    assert not refused({}, container=container, config=ModelConfig(volumes=(name,)))
+    assert not refused({".idunnoignore": f"!{name}"}, container=container)
+    assert not refused({".idunnoignore": name}, container=container)
+
+
+@pytest.mark.parametrize("path", [".", "model.py"])
+def test_so_must_one_that_a_model_needs(path):
+    assert refused({"model.py": f"{PREDICT}open('data/labels.csv')"}, path=path) == ["data/labels.csv"]
+    assert not refused({".idunnoignore": "*.csv"}, path=path)
+
+
+@pytest.mark.parametrize("container", [False, True])
+@pytest.mark.parametrize(
+    ("files", "env"),
+    [
+        ({"app.py": FLASK}, {}),
+        ({"app.py": f"{QUERY}db.create_all()"}, {}),
+        ({"app.py": f"{QUERY}run('CREATE TABLE IF NOT EXISTS users (a)')"}, {}),
+        ({"app.py": f"{FLASK}os.path.exists('dev.db')"}, {}),
+        ({"app.py": f"{FLASK}open('data/labels.csv', 'a')"}, {}),
+        ({"app.py": f"{FLASK}open('labels.csv')", "labels.csv": ""}, {}),
+        ({"app.py": QUERY}, {"DATABASE_URL": "postgres://db/a"}),
+        (DJANGO | {"shop/urls.py": ""}, {}),
+    ],
+)
+def test_code_that_does_without_it_is_not_refused(files, env, container):
+    assert not refused(files, container=container, env=env)
+
+
+def test_a_migration_counts_only_where_it_runs():
+    files = DJANGO | {"Procfile": "release: python manage.py migrate\nweb: gunicorn shop.wsgi"}
+    assert refused(files) == refused(files, container=True) == ["dev.db"]
+    assert not refused(files, container=True, release=True)
+    assert not refused({"Procfile": "web: python manage.py migrate && gunicorn shop.wsgi"}, container=True)
+
+
+@pytest.mark.parametrize(
+    ("code", "names"),
+    [
+        ("exists('dev.db')", ["dev.db"]),
+        ("glob('data/*.csv')", ["data/labels.csv"]),
+        ("open('a.key')", ["a.key"]),
+        ("", []),
+    ],
+)
+def test_a_redeploy_does_not_lose_a_file_that_it_uses(code, names):
+    previous = Previous("python", frozenset([*LOCAL, "a.key"]))
+    assert refused({"model.py": PREDICT + code, "a.key": ""}, previous=previous) == names

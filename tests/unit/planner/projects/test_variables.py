@@ -8,9 +8,11 @@ import pytest
 
 from idunno.models.findings import Kind, Refusal, check_settled
 from idunno.models.hosted.config import ModelConfig
+from idunno.models.kinds.launch import DEFAULTS_SINCE
 from idunno.planner.advice.attempts import plan_attempt
 from idunno.planner.runs.options import ProjectOptions
 from tests.unit.planner.projects.finding import PREDICT, _in_a_project, contents, find, sent  # noqa: F401
+from tests.unit.planner.projects.test_private_files import DJANGO
 
 FLASK = "import os\nfrom flask import Flask\napp = Flask(__name__)\n"
 LOADS = "from dotenv import load_dotenv\nload_dotenv()\n"
@@ -112,6 +114,24 @@ def test_an_env_file_that_is_read_must_be_given_or_ignored(files, container):
     assert not unsettled(planned(files | {".idunnoignore": ".env"}, container=container))
 
 
+@pytest.mark.parametrize(
+    ("code", "name"),
+    [("load_dotenv(HERE / 'conf' / '.env')", "conf/.env"), ("S(env_file=f'.env.{stage}')", ".env.dev")],
+)
+def test_so_must_one_whose_path_the_code_composes(code, name):
+    assert unsettled(planned({"app.py": FLASK + code, name: "A=1"})) == [name]
+
+
+@pytest.mark.parametrize("container", [False, True])
+def test_so_must_one_that_djangos_settings_read(container):
+    files = DJANGO | {
+        "app.py": "",
+        "shop/settings.py": "INSTALLED_APPS = []\nenviron.Env.read_env()",
+        "shop/.env": "A=1",
+    }
+    assert unsettled(planned(files, container=container)) == ["shop/.env"]
+
+
 @pytest.mark.parametrize("path", [".", "model.py"])
 def test_so_must_that_of_a_model(path):
     assert unsettled(find({"model.py": LOADS + PREDICT, ".env": "A=1"}, path)) == [".env"]
@@ -135,3 +155,10 @@ def test_so_must_one_above_the_project_in_its_repository():
 )
 def test_other_env_files_refuse_nothing(files):
     assert not unsettled(planned(files))
+
+
+@pytest.mark.parametrize("container", [False, True])
+def test_a_variable_without_effect_does_not_wait_for_an_upgrade(container):
+    files = compose("environment: [PYTHONUNBUFFERED=1]") | {"Dockerfile": f"{IMAGE}ENV PYTHONDONTWRITEBYTECODE=1"}
+    assert planned(files, container=container).machine_version < DEFAULTS_SINCE
+    assert planned(compose("environment: [MODE=a]"), container=container).machine_version == DEFAULTS_SINCE
