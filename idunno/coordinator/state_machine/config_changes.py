@@ -119,10 +119,13 @@ def check_settings(machine: MachineState, command: Deploy, settings: ModelConfig
 
 
 def settle_deploys(machine: MachineState) -> None:
-    """Call this after each command: any that changes a model may let a version take over."""
+    """Call this after each command: any that changes a model may let a version take over. A later
+    deploy must not give up its values for those of this one."""
     for model in dict.fromkeys(one.model for one in machine.effects if isinstance(one, e.ModelChanged)):
         serving = machine.registry.find(model)
-        if serving is not None and serving.settings and serving.before != NEVER_SERVED and not serving.denied:
+        if serving is None or not serving.settings or serving.before == NEVER_SERVED or serving.denied:
+            continue
+        if not (machine.registry.pending(model) or machine.registry.rollout(model)):
             _settle(machine, serving, serving.settings)
 
 
@@ -135,22 +138,23 @@ def _settle(machine: MachineState, serving: ModelRecord, given: ModelConfig) -> 
         return
     ungranted = trust.ungranted(machine, serving.owner, given.network)
     given = replace(given, network=tuple(port for port in given.network if port not in ungranted))
+    if not given:
+        return
     old, keys, is_by_user = machine.configs.record(model), entries(given), not actor.may(Role.ADMIN)
     own = machine.secrets.by_variable(serving)
     copies = [_copy_for_name(model, name, own[name]) for name in given.secrets]
     distinct = {name: sealed for sealed, name in {one.sealed: one.name for one in copies}.items()}
-    overruled = _overruled(machine, model, keys, actor) if is_by_user and given else []
+    overruled = _overruled(machine, model, keys, actor) if is_by_user else []
     try:
         config = joined(old.config, given)
         _check_running(machine, old, config, overruled)
         _check_secrets_fit(machine, model, distinct, config)
     except InvalidArgument, PermissionDenied, Exhausted:
         return
-    if given:
-        machine.configs.put(replace(old, config=config, is_by_user=is_by_user or old.is_by_user))
-        _store_secrets(machine, old, config, copies)
-        _update_versions(machine, model, keys, overruled, actor)
-        configure_versions(machine, model)
+    machine.configs.put(replace(old, config=config, is_by_user=is_by_user or old.is_by_user))
+    _store_secrets(machine, old, config, copies)
+    _update_versions(machine, model, keys, overruled, actor)
+    configure_versions(machine, model)
 
 
 def _copy_for_name(model: str, name: str, own: SecretRecord) -> SecretRecord:

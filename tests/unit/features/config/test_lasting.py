@@ -1,9 +1,11 @@
 """How the state machine makes settings of a deploy's variables, secrets and ports."""
 
 import pytest
+from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
 from idunno.coordinator.state_machine.schema.configs import SetConfig
 from idunno.coordinator.state_machine.schema.secret_commands import SetSecret
 from idunno.coordinator.state_machine.schema.team_commands import Share
@@ -73,6 +75,17 @@ def test_a_port_that_the_owner_lacks_stays_with_the_version(world):
     world.do(Share(MODEL, "bob", "alice"), BOB)
     deploy(world, ACCESS, settings=SETTINGS)
     assert (config(world).network, serving(world).access.ports, serving(world).state) == ((), (443,), "deployed")
+
+
+def test_a_canary_keeps_its_values_if_those_of_the_serving_version_can_settle_at_last(world):
+    deploy(world, NO_ACCESS, is_indirect=True)
+    world.do(c.SetApplication(ApplicationRecord("pin", (StageRecord((VariantRecord("m", 1),)),))))
+    deploy(world, ACCESS, settings=SETTINGS)
+    deploy(world, ACCESS, settings=replace(SETTINGS, env={"A": "2"}), trial=10)
+    assert not config(world)
+    world.do(c.RemoveApplication("pin"))
+    world.do(c.Promote("m", 100))
+    assert config(world).env == {"A": "2"}
 
 
 def test_a_co_owner_may_remove_the_secret_of_another_but_not_redirect_it(world):
