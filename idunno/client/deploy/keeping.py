@@ -261,7 +261,7 @@ def check_kept_model(kept: ProjectOptions, old: Launch) -> None:
     if not (keeps_files(kept.config) and (model := kept.choices.options.get("model"))):
         return
     before = recorded_options(old.container)
-    old_start = [before.command, *before.arguments, *old.env.values()]
+    old_start = [before.command, *before.arguments, *kept.config.env.values()]
     new_start = [kept.command, *kept.arguments, *kept.variables.values()]
     if starts_model(old_start, model) and not starts_model(new_start, model):
         raise InvalidArgument(

@@ -50,8 +50,8 @@ def test_a_start_asks_for_a_model_only_by_its_whole_name(start, is_asked_for):
 
 
 def test_a_kept_option_is_refused_only_if_the_start_has_left_its_model():
-    def check(old, cache_dirs=("/models",), **new):
-        new["config"] = ModelConfig(cache_dirs=cache_dirs)
+    def check(old, cache_dirs=("/models",), old_env=(), **new):
+        new["config"] = ModelConfig(cache_dirs=cache_dirs, env=dict(old_env))
         launch = Launch(container=Container("", "amd64", flags=(("--command", old),)))
         check_kept_model(ProjectOptions(choices=Choices("chat", options={"model": "a"}), **new), launch)
 
@@ -63,6 +63,8 @@ def test_a_kept_option_is_refused_only_if_the_start_has_left_its_model():
     for engine in ("ollama", "other"):
         with pytest.raises(InvalidArgument, match="--option model"):
             check(f"{engine} pull a", command=f"{engine} pull b")
+    with pytest.raises(InvalidArgument, match="--option model"):
+        check("start", old_env={"MODEL": "a"}, command="start", env={"MODEL": "b"})
 
 
 @pytest.mark.parametrize(
