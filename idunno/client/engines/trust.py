@@ -16,12 +16,11 @@ from idunno.base.text import some_of
 from idunno.client.connection.base import Base
 from idunno.client.engines.requests import Plan
 from idunno.client.files.files import read_file
-from idunno.client.serving.stored import own_settings
+from idunno.client.serving.stored import other_owners, own_settings
 from idunno.features.config.client import config_of
 from idunno.models.kinds import WITHOUT_CODE, upstream
 from idunno.models.kinds.folders import ENTRY
-from idunno.scheduler.api.applications import APPLICATIONS, STORED_MODEL, ByVersion, ListApplications, StoredModel
-from idunno.scheduler.api.calls import VERSIONS, ByModel
+from idunno.scheduler.api.applications import STORED_MODEL, ByVersion, StoredModel
 from idunno.sdfs.core.block_id import block_id
 
 PREDICTING: Final = ("", "predict", "predict_proba", "predict_log_proba", "apply")
@@ -76,7 +75,7 @@ async def pin(client: Base, plan: Plan, *, trust: bool | str | Sequence[str]) ->
     if pinned.kind not in WITHOUT_CODE and (config.env or stored.ceded or stored.own_settings):
         pinned = msgspec.structs.replace(pinned, variables=config.env | (await own_settings(client, stored)).env)
         if config.env and authors is not None:  # a variable can make code run other code
-            authors = [*authors, *await _other_owners(client, stored)]
+            authors = [*authors, *await other_owners(client, stored)]
     trusted = {trust} if isinstance(trust, str) else set(() if isinstance(trust, bool) else trust)
     others = None if authors is None else sorted(set(authors) - trusted)
     if trust is True or others == []:
@@ -89,12 +88,6 @@ async def pin(client: Base, plan: Plan, *, trust: bool | str | Sequence[str]) ->
             f"runs outside the sandbox, with all rights of your executors: to allow that, pass {how}"
         )
     return pinned
-
-
-async def _other_owners(client: Base, stored: StoredModel) -> set[str]:
-    """The users but the caller who may have chosen its settings."""
-    co_owners = (await client._call(VERSIONS, ByModel(stored.settings.model))).co_owners
-    return {stored.owner, *co_owners} - {(await client._call(APPLICATIONS, ListApplications())).asker}
 
 
 def _fetched_files(model: str, stored: StoredModel) -> list[PinnedFile]:

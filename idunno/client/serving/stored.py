@@ -23,7 +23,8 @@ from idunno.models.kinds.launch import GivenOptions, launch_in
 from idunno.models.kinds.run_files import RunFiles
 from idunno.planner.runs.options import Previous
 from idunno.planner.runs.spec import RecordedFlags, RunSpec, run_spec
-from idunno.scheduler.api.applications import STORED_MODEL, ByVersion, StoredModel
+from idunno.scheduler.api.applications import APPLICATIONS, STORED_MODEL, ByVersion, ListApplications, StoredModel
+from idunno.scheduler.api.calls import VERSIONS, ByModel
 from idunno.sdfs.core.block_id import block_id
 
 
@@ -68,6 +69,12 @@ async def own_settings(client: Base, stored: StoredModel) -> ModelConfig:
     secrets = tuple(name for name in stored.access.secret_names if name not in OF_COMPOSE)
     env = {name: value for name, value in env.items() if name not in (*stored.ceded, *secrets)}
     return ModelConfig(env=env, secrets=secrets, network=stored.access.ports)
+
+
+async def other_owners(client: Base, stored: StoredModel) -> set[str]:
+    """The users but the caller who may choose its settings, and deploy code that gets them."""
+    co_owners = (await client._call(VERSIONS, ByModel(stored.settings.model))).co_owners
+    return {stored.owner, *co_owners} - {(await client._call(APPLICATIONS, ListApplications())).asker}
 
 
 def with_given(found: FoundModel, given: GivenOptions | None) -> FoundModel:

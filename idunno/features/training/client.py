@@ -93,12 +93,9 @@ class Trainings(Base):
             await self._check_upgraded(CHOICE_SINCE, "`--python`")
         if keep_owner:
             await self._check_upgraded(7, "keeping a model's owner")
-        await config_for_deploy(self, model)  # a stopped name is refused before the upload
-        await _check_no_app(self, model)
+        await _check_trainable(self, model)
         await confirm_taking(self, model, yes=yes or keep_owner)
         await keep_for_name(self, model)
-        if (await config_for_deploy(self, model)).has_access:  # the scheduler would refuse it only after the training
-            raise PermissionDenied(f"{model} has links, secrets or ports, which no training gets: use `idunno deploy`")
         training = PREFIX + new_request()
         files = await put_model(self, model, training, FoundModel("", given), deadline, sent)
         try:
@@ -167,16 +164,21 @@ class Trainings(Base):
         return training if found is None else PREFIX + found
 
 
-async def _check_no_app(client: Base, model: str) -> None:
-    """Raises Conflict if the serving version, or one in a rollout, is a web app."""
+async def _check_trainable(client: Base, model: str) -> None:
+    """Refuses a name that is stopped, is or becomes a web app, or has secrets or ports. The
+    scheduler would do so only after the training. Raises Conflict, PermissionDenied."""
     from idunno.scheduler.api.applications import STORED_MODEL, ByVersion  # it would slow every command
 
+    has_access = (await config_for_deploy(client, model)).has_access
     with suppress(NotFound):  # the name is new, or its rollout has just ended
         stored = await client._call(STORED_MODEL, ByVersion(model))
+        has_access |= bool(stored.access)
         if stored.runtime != WEB and stored.history.coming:
             stored = await client._call(STORED_MODEL, ByVersion(model, stored.history.coming))
         if stored.runtime == WEB:
             raise Conflict(f"{model} is a web app, and `train` deploys only a model: train under another name")
+    if has_access:
+        raise PermissionDenied(f"{model} has links, secrets or ports, which no training gets: use `idunno deploy`")
 
 
 def _with_python(files: list[ModelFile], script: Path, python: str) -> list[ModelFile]:

@@ -89,8 +89,18 @@ def test_what_a_version_of_an_older_release_carries_becomes_settings(client, pro
     assert values(client) == [None, "first", "hidden"]
 
 
+def test_a_refused_training_makes_no_setting_of_a_secret(client, project):
+    project.with_name("cluster.toml").write_text('[models.m]\npath = "project"\nsecrets = ["TOKEN"]')
+    client.apply(project.with_name("cluster.toml"))
+    with pytest.raises(idunno.PermissionDenied):
+        client.train("m", project / "model.py")
+    assert not client.config("m").config
+
+
 def test_a_training_keeps_the_entry_point_and_the_variables(client, project):
-    client.deploy("m", project, api="score", env={"LIMIT": "1"})
+    client.set_config("m", env={"LIMIT": "outdated"})
+    project.with_name("cluster.toml").write_text('[models.m]\npath = "project"\napi = "score"\nenv = {LIMIT = "1"}')
+    client.apply(project.with_name("cluster.toml"))
     project.with_name("train.py").write_text(f"open('m.py', 'w').write({MODEL!r})")
     assert client.train("m", project.with_name("train.py")).state == "success"
     assert values(client) == ["1", None, None]

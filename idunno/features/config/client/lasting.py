@@ -12,15 +12,15 @@ import msgspec
 
 from idunno.base.errors import Conflict, IdunnoError, PermissionDenied
 from idunno.base.text import some_of
-from idunno.client.connection.base import Base, new_request
-from idunno.client.serving.stored import own_settings, serving_version
+from idunno.client.connection.base import Base, log, new_request
+from idunno.client.serving.stored import other_owners, own_settings, serving_version
 from idunno.features.config.api import SET_CONFIG, ChangeConfig
 from idunno.features.config.client import config_of, has_lasting_deploys
 from idunno.features.secrets import api
 from idunno.features.secrets.client.deploying import Provisions
 from idunno.models.findings import Kind
 from idunno.models.hosted.access import Access
-from idunno.models.hosted.config import NO_CONFIG, ModelConfig, entries, joined, lacking_in
+from idunno.models.hosted.config import ModelConfig, entries, lacking_in
 from idunno.models.kinds import FoundModel, kind
 from idunno.models.kinds.files import made_file
 from idunno.models.kinds.folders import ENTRY
@@ -70,6 +70,9 @@ async def with_settings(
     if not await has_lasting_deploys(client):
         return _with_env(found, env), provisions, None
     secrets = tuple(name for name in lasting if name in access.secret_names)
+    if secrets and serving is not None and (others := sorted(await other_owners(client, serving))):
+        note = f"warning: {some_of(others)} may deploy {project.model}, and so can read its secrets"
+        found = replace(found, notes=[*found.notes, note])
     return _with_env(found, {}), provisions, ModelConfig(env=env, secrets=secrets, network=access.ports)
 
 
@@ -124,14 +127,11 @@ async def keep_for_name(client: Base, model: str, successor: int = 0) -> None:
         own = await own_settings(client, serving)
     except IdunnoError:  # its files are lost, which may be why it is replaced
         own = ModelConfig(secrets=serving.access.secret_names, network=serving.access.ports)
-    if not own:
-        return
-    its = (
-        await own_settings(client, await client._call(STORED_MODEL, ByVersion(model, successor)))
-        if successor
-        else NO_CONFIG
-    )
-    lacking = lacking_in(joined(await config_of(client, model), its), own)
+    if own and successor:
+        own = lacking_in(await own_settings(client, await client._call(STORED_MODEL, ByVersion(model, successor))), own)
+    config = await config_of(client, model)
+    current = {name: value for name, value in config.env.items() if own.env.get(name) == value}  # others are outdated
+    lacking = lacking_in(msgspec.structs.replace(config, env=current), own)
     if serving.other_authors:  # the grant may be that user's, and a missing port opens nothing
         lacking = msgspec.structs.replace(lacking, network=())
     if lacking.secrets:
@@ -140,6 +140,6 @@ async def keep_for_name(client: Base, model: str, successor: int = 0) -> None:
             raise Conflict(_losing(serving, lost))
     if lacking:
         cedes = tuple(entries(lacking)) if await has_lasting_deploys(client) else ()
-        await client._change_routes(
-            SET_CONFIG, ChangeConfig(model, lacking, new_request(), cedes=cedes, from_version=True)
-        )
+        change = ChangeConfig(model, lacking, new_request(), cedes=cedes, from_version=True)
+        for text in (await client._change_routes(SET_CONFIG, change)).warnings:
+            log.warning("warning: %s", text)
