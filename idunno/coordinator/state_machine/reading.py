@@ -144,8 +144,8 @@ def private_model(model: str, actor: Actor, machine: MachineState) -> Permission
 
 
 def _ask_to_share(what: str, owner: str, shared: str, actor: Actor) -> PermissionDenied:
-    command = f"idunno owner share {shared[:200]} --with {actor.name}"
-    return PermissionDenied(f"{what[:200]} belongs to {owner}, and is private: its owner may run `{command}`")
+    command = f"`idunno owner share {shared[:200]} --with {actor.name}`"
+    return PermissionDenied(f"{what[:200]} belongs to {owner}, and is private: its owner may run {command}")
 
 
 def files_read(command: c.Command, machine: MachineState) -> list[str]:

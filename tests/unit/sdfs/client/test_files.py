@@ -138,7 +138,7 @@ async def test_a_bad_name_is_refused_by_client_and_node(name: str) -> None:
         assert world.machine.namespace.files == 0
 
 
-async def test_only_the_owner_writes_and_deletes() -> None:
+async def test_only_the_owner_reads_writes_and_deletes() -> None:
     async with World(4) as world:
         await world.put(content_of(5000), "mine")
         bob = world.client(OTHER)
@@ -148,7 +148,8 @@ async def test_only_the_owner_writes_and_deletes() -> None:
             await bob.put(source_of(content_of(6000)), "mine")
         with pytest.raises(PermissionDenied, match="reserved for the system"):
             await bob.put(source_of(b"x"), ".idunno/jobs/j/output/1", system=True)
-        assert len(await read(bob, "mine")) == 5000
+        with pytest.raises(PermissionDenied, match="alice"):
+            await read(bob, "mine")
 
 
 async def test_a_conditional_put_is_refused_when_somebody_was_faster() -> None:
