@@ -84,7 +84,7 @@ class Cluster(Client):
         changes = [step.change for step in steps]
         if (agreed is None or agreed(changes)) and not dry_run:
             if taken := [f"{one.name} from {one.taken_from}" for one in changes if one.taken_from]:
-                self._confirm(f"take {some_of(taken)}, which --keep-owner avoids", yes=yes)
+                self._confirm(f"take {some_of(taken)}, which `--keep-owner` avoids", yes=yes)
             for step in steps:
                 await step.do()
         return changes

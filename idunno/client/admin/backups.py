@@ -112,7 +112,7 @@ class Backups(Base):
             raise InvalidArgument("the metadata alone is written to a local file: name one")
         if not metadata_only and os.path.isfile(target):  # noqa: ASYNC240 (one stat)
             raise InvalidArgument(
-                f"{target} is a file, but a backup is a folder: name another, or give --metadata-only"
+                f"{target} is a file, but a backup is a folder: name another, or give `--metadata-only`"
             )
         try:
             if not metadata_only:

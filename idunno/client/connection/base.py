@@ -82,7 +82,7 @@ class Deadline:
 def refuse_unless(action: str, *, yes: bool, refusal: Callable[[str], Exception] = Conflict) -> None:
     """Guard an effect that a call does not name. `action` follows "this would"."""
     if not yes:
-        raise refusal(f"this would {action}: confirm it with yes=True in Python, or with --yes in a command")
+        raise refusal(f"this would {action}: confirm it with yes=True in Python, or with `--yes` in a command")
 
 
 class LossPrompt(Protocol):

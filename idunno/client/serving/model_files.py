@@ -44,7 +44,7 @@ async def displaced_owner(client: Base, model: str) -> str:
 async def confirm_taking(client: Base, model: str, *, yes: bool) -> None:
     """Before a version that would change the model's owner. Raises Conflict."""
     if not yes and (owner := await displaced_owner(client, model)):
-        client._confirm(f"take {model} from {owner}, who keeps it with --keep-owner", yes=False)
+        client._confirm(f"take {model} from {owner}, who keeps it with `--keep-owner`", yes=False)
 
 
 async def put_model(

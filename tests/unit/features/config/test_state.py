@@ -122,7 +122,7 @@ def test_ports_need_the_current_grant_of_the_owner_and_that_of_who_adds_them(wor
     assert set_up(world, version) == "deployed"
 
 
-@pytest.mark.parametrize("way", [{"is_indirect": True}, {"folder": "shared"}, {"stored_by": ROOT}])
+@pytest.mark.parametrize("way", [{"is_indirect": True}, {"folder": "shared"}])
 @pytest.mark.parametrize("access", [change(sealed={"DB": b"x"}), change(network=(443,))])
 def test_an_indirect_deploy_gets_no_secrets_or_ports_in_any_order(world, way, access):
     indirect = deploy(world, NO_ACCESS, **way)

@@ -3,7 +3,7 @@
 import pytest
 
 from idunno.base.errors import Conflict, InvalidArgument, NotFound, NotReady, PermissionDenied
-from idunno.coordinator.owners import always_reserved
+from idunno.coordinator.owners import reserved_owners
 from idunno.coordinator.state_machine.job_targets import resolve_name
 from idunno.coordinator.state_machine.reading import may_read, may_read_block
 from idunno.coordinator.state_machine.schema import commands as c
@@ -112,7 +112,7 @@ def test_a_removed_holder_is_told_to_save_its_files(tmp_path):
 
 def test_a_recovery_does_not_free_the_name_of_a_volumes_owner(world):
     world.do(change("volume"))
-    assert [user.name for user in always_reserved(world.machine)] == ["alice"]
+    assert [user.name for user in reserved_owners(world.machine)] == ["alice"]
 
 
 def test_only_a_name_that_never_served_is_told_to_start_over(world):
