@@ -37,6 +37,7 @@ _OF_THE_IMAGE: Final = re.compile(
 """The variables that change no response, or that idunno has read as a part of the command. They
 apply only if the code reads them."""
 _NAMES_INDEX: Final = re.compile(r"(PIP|UV)_\w*(INDEX|INDEX_URL|FIND_LINKS)|PIPENV_PYPI_MIRROR")
+_UNRESOLVED: Final = re.compile(r"\$[{(A-Za-z_]")
 _SWITCH: Final = re.compile(r"(?i)[\d.]{0,5}|true|false|yes|no|on|off")
 _ABSOLUTE: Final = re.compile(r"(sqlite[\w+]*:///|file:(?://)?|)(/(?!/).*)")
 _IN_FILE_SYSTEM: Final = re.compile(
@@ -60,7 +61,7 @@ class Variables:
 
     def add(self, name: str, value: str, options: ProjectOptions) -> None:
         """Apply the value if it is literal (rule 1)."""
-        if "$" in value or not is_settable(name) or name in CARD_VARIABLES:
+        if _UNRESOLVED.search(value) or not is_settable(name) or name in CARD_VARIABLES:
             return
         if _SWITCH.fullmatch(value) or not is_credential(name, value):
             self.defaults[name] = value
@@ -88,7 +89,7 @@ def for_sandbox(
                 found.findings.append(Finding.outside_container(Gain.ANY_PACKAGES, text, source, Kind.SETTING))
         elif is_of_the_image and name not in read:
             continue
-        elif "$" in value:
+        elif _UNRESOLVED.search(value):
             found.findings.append(unset_secret(source, name))
         elif READ_AT_START.fullmatch(name):
             text = f"{name}={value} is not applied"

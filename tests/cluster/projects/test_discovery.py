@@ -28,9 +28,9 @@ def test_an_app_is_served_by_the_warnings_command_and_not_replaced_by_mistake(tm
         plan = cluster.json("deploy", "shop", str(tmp_path), "--dry-run")
         assert (plan["runtime"], cluster.json("models")) == ("python", [])
         cluster.command("deploy", "shop", "sdfs:shop/", *plan["warnings"][-1].split()[-2:])
-        with pytest.raises(CommandFailed, match="idunno deploy shop sdfs:shop/ --web"):
-            cluster.command("deploy", "shop", "sdfs:shop/")
-        with pytest.raises(CommandFailed, match="--relax does not apply"):
+        with pytest.raises(CommandFailed, match="--yes"):
+            cluster.command("deploy", "shop", "sdfs:shop/", "--reset-options")
+        with pytest.raises(CommandFailed, match="does not apply to a model of the hub"):
             cluster.command("deploy", "shop", f"openai:http://{cluster.members()[0]['http']}", "--relax")
         with urllib.request.urlopen(f"http://{cluster.members()[0]['http']}/web/shop/", timeout=60) as response:
             assert response.read() == b"ab"

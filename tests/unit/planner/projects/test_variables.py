@@ -49,6 +49,7 @@ def unsettled(found):
             compose("environment: {A: 2, USER: db}") | {"Dockerfile": f"{IMAGE}ENV A=1 B=1"},
             {"A": "2", "B": "1", "USER": "db"},
         ),
+        (compose("environment: ['UNIT=US$$', 'PATTERN=^a+$']"), {"UNIT": "US$", "PATTERN": "^a+$"}),
         ({"start.sh": "export A=1\ngunicorn app:app"}, {"A": "1"}),
         ({"app.py": "", "model.py": f"{PREDICT}os.getenv('A')", "Dockerfile": "FROM python\nENV A=1 B=2"}, {"A": "1"}),
     ],
