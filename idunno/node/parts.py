@@ -321,7 +321,14 @@ class Parts:
         ConfigService(self.context, secrets, lambda *key: self.agent.host(*key))
         unconfined = self.user_code.of_models.unconfined if self.user_code.of_models else ""
         volumes = self.user_code.volumes or VolumeAccess()
-        settings = ClusterSettings(self.context, secrets, lambda *key: self.agent.host(*key), unconfined, volumes)
+        settings = ClusterSettings(
+            self.context,
+            secrets,
+            lambda *key: self.agent.host(*key),
+            unconfined,
+            volumes,
+            lambda: self.serving.origins if self.serving else [],
+        )
         self.agent: Agent = Agent(
             me,
             self.boot,

@@ -43,8 +43,10 @@ class ClusterSettings(SettingsSource):
         host: Callable[[str, int], ModelHost | None],
         unconfined: str,
         volumes: VolumeAccess,
+        origins: Callable[[], list[str]],  # those of this node's gateway, as in Serving
     ) -> None:
         self.volumes = volumes
+        self._origins = origins
         self._node, self._secrets, self._host, self._unconfined = node, secrets, host, unconfined
         node.applier.subscribe(self._follow, ModelChanged, RosterChanged)
 
@@ -114,7 +116,8 @@ class ClusterSettings(SettingsSource):
     def _served_at(self, model: str) -> tuple[str, ...]:
         """The host names of the addresses that a deploy prints."""
         domain = self._node.machine.domain.active
-        own = (domain.host_of(model),) if domain else (f"{model.lower()}.localhost", "127.0.0.1")
+        of_node = [origin.partition("://")[2].rpartition(":")[0] for origin in self._origins()] or ["127.0.0.1"]
+        own = (domain.host_of(model),) if domain else (f"{model.lower()}.localhost", *of_node)
         return tuple(filter(None, dict.fromkeys((*self._node.machine.configs.of(model).hosts, *own))))
 
     def _likely_target(self, version: ModelRecord) -> str:
