@@ -109,7 +109,8 @@ async def keep_options(client: Base, request: DeployRequest) -> Kept:
     if in_container or (serving.runtime != WEB and (project.web or project.route)):
         placed = with_counts_for(WEB, placed, given, serving.runtime)
         return Kept(placed, _note(given, placed, serving))
-    if project.path and await asyncio.to_thread(Path(project.path, ENTRY).is_file):  # an export has its own options
+    is_export = await asyncio.to_thread(Path(project.path, ENTRY).is_file)
+    if project.path and is_export:  # it has its own options
         return Kept(placed, _note(given, placed, serving), serving.runtime)
     kept = await _with_source_options(client, placed, serving, entry)
     adds_any = set(_flags(kept)) != set(_flags(placed))

@@ -108,6 +108,7 @@ def test_an_executor_uses_its_own_login(cluster, client, tmp_path, monkeypatch):
     elsewhere = idunno.Cluster(dataclasses.replace(client._address, where=str(tmp_path / "on the driver")))
     for copy in (pickle.loads(pickled), elsewhere):
         assert copy.stat(copy.put(b"x", "by").name).owner == "executor"
+    shared.close_all()  # or later copies would have this login, which cannot read their models
 
 
 def test_every_partition_gets_the_same_columns_in_its_own_library(client, monkeypatch):
