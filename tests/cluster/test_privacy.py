@@ -228,6 +228,8 @@ def test_a_name_changes_hands_without_its_signatures(team, tmp_path):
         assert admin.ls(".idunno/contracts/passing/")
         team.ada.undeploy("passing")
         assert not admin.ls(".idunno/contracts/passing/")
+    team.bob.deploy("passing", tmp_path / "passing")
+    assert team.ada.predict("passing", [{"name": "x"}]).outputs == ["x"]
 
 
 def test_co_owners_get_the_trainings_of_their_model_but_not_of_a_former_owner(team, tmp_path):
@@ -238,3 +240,13 @@ def test_co_owners_get_the_trainings_of_their_model_but_not_of_a_former_owner(te
     with pytest.raises(idunno.ModelFailed):
         team.cy.train("trained", script)
     assert [(one.owner, MARK in one.reason) for one in team.bob.trainings()] == [("cy", True)]
+
+
+def test_a_leavers_schedule_runs_on_with_her_files(team, tmp_path):
+    (table := tmp_path / "table.csv").write_text("name\nx\n")
+    with log_in(team, "dee") as dee, idunno.connect(str(team.directory)) as admin:
+        dee.put(table, "dees/table.csv")
+        dee.add_schedule("dees", "shop", "sdfs:dees/", output="sdfs:dees-out/", cron="@yearly")
+        dee.run_schedule("dees").wait()
+        assert admin.transfer(all_of="dee", to="bob").warnings == []
+    assert team.bob.run_schedule("dees").wait().state == "success"
