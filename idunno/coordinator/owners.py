@@ -81,21 +81,6 @@ def reserved_owners(machine: ClusterStateMachine) -> list[UserRecord]:
     return reserved
 
 
-def always_reserved(machine: ClusterStateMachine) -> list[UserRecord]:
-    """The reservations without which a new cluster would delete secrets, or give hosts, volumes or
-    the calls of links away."""
-    guarded = {one.model for one in machine.configs.records() if one.config.secrets or one.config.hosts}
-    guarded |= {one.model for one in machine.configs.records() if one.config.public or one.config.allow_images}
-    guarded |= {target for one in machine.configs.records() for target in one.config.targets}
-    guarded |= {one.model for one in machine.configs.records() if one.config.links}
-    guarded |= {volume.model for volume in machine.volumes.records()}
-    owners = {owner for model, owner in model_owners(machine).items() if model in guarded}
-    owners |= {record.owner for record in machine.registry.all_versions() if record.custody}
-    owners |= set(machine.configs.claims().values())
-    owners |= {user for one in machine.configs.records() for user in one.awaited.values()}
-    return [user for user in reserved_owners(machine) if user.name in owners or user.is_ci]
-
-
 def left_out_access(machine: ClusterStateMachine) -> dict[str, list[Any]]:
     """The logins and HTTP keys that a new cluster with a new CA lacks, as in JSON. An owner that
     the roster does not list counts as a login."""
