@@ -57,7 +57,7 @@ def test_layers_are_sent_once_private_and_removed(cluster, gateway, engine, tmp_
         assert any("sending 1 of" in line for line in told), told
         names = [row.name for row in client.ls(".idunno/models/layers-b/private/")]
         for name in names:
-            with pytest.raises(PermissionDenied, match="only the owners of layers-b"):
+            with pytest.raises(PermissionDenied, match="is private"):
                 stranger.get(name, io.BytesIO())
 
         (image,) = (os.path.basename(name).removesuffix(".json") for name in names if name.endswith(".json"))
@@ -174,12 +174,12 @@ def test_no_other_interface_gives_the_image_away(engine, tmp_path, monkeypatch):
     cluster.configure("n1", http=[f"127.0.0.1:{free_ports(1)}", f"mlbuffet@{mlbuffet}"])
     with cluster, idunno.connect(cluster.directory) as client, log_in(cluster, "onlooker") as onlooker:
         client.deploy("closed", saved(engine, tmp_path, "own"))
-        assert "only its owners and admins" in onlooker.export(models=tmp_path / "others")
+        assert "model closed, which belongs to" in onlooker.export(models=tmp_path / "others")
         assert not list(tmp_path.glob("others/*/image.tar"))
         client.export(models=tmp_path / "own")
         assert (tmp_path / "own/closed-1/image.tar").stat().st_mode & 0o777 == 0o600
 
-        key = cluster.json("token", "new", "--http", "downloader")["token"]
+        key = cluster.json("token", "new", "--http", "downloader", "--role", "admin")["token"]
         download = urllib.request.Request(
             f"http://{mlbuffet}/api/v1/models/closed:1", None, {"Authorization": f"Bearer {key}"}
         )
