@@ -31,6 +31,7 @@ APP_LOOP: Final = _HELD_AT + 2
 _LONG_WORK_AT: Final = _HELD_AT + 3
 _AWAITS_LINK_AT: Final = _HELD_AT + 4
 _UNOPENED_GPUS_AT: Final = _HELD_AT + 5
+_HOME_PAGE_AT: Final = _HELD_AT + 6
 HOLD_POLL_S: Final = 0.002
 """How often each side reads the other's flag during a hold."""
 _WEB_AT: Final = 32
@@ -99,6 +100,14 @@ class Activity:
     def last_begun(self) -> int:
         """The id of the last step that a web app was given."""
         return int.from_bytes(self._page[_BEGUN])
+
+    def report_home_page(self) -> None:
+        self._page[_HOME_PAGE_AT] = 1
+
+    @property
+    def has_home_page(self) -> bool:
+        """Whether a web app has answered an anonymous client's `GET /` with 200."""
+        return self._page[_HOME_PAGE_AT] != 0
 
     def _both(self, field: int) -> list[float]:
         return [_FIELDS.unpack_from(self._page, at)[field] for at in (0, _WEB_AT)]

@@ -25,6 +25,8 @@ _SLOT: Final = struct.Struct("<dIIII")
 _INDEX_BYTES: Final = SLOTS * _SLOT.size
 OFFSET: Final = -(-(activity.SIZE + sample_page.SIZE) // mmap.PAGESIZE) * mmap.PAGESIZE
 SIZE: Final = _INDEX_BYTES + RING_BYTES
+HOME_PAGE: Final = b"GET /"
+"""The content of a record without rows, for a web app that has answered this request."""
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -29,9 +29,10 @@ def fails_all(replay: Replay) -> bool:
 
 
 def breaks_callers(replay: Replay) -> bool:
-    """Whether the version takes over only with consent. Every replayed row had been answered. A
-    record names its columns, so it hides what a new order does to values without names."""
-    return bool(replay.failed or replay.vectors or (replay.rows and replay.is_reordered))
+    """Whether the version takes over only with consent. Every replayed row had been answered.
+    Other outputs are the point of a new version, unless its columns may have been mixed up."""
+    is_mixed_up = replay.is_reordered and (replay.labels_differ or replay.outputs_differ)
+    return bool(replay.failed or replay.vectors or replay.fails_home_page or is_mixed_up)
 
 
 def is_reordered(old: Signature, new: Signature) -> bool:
@@ -76,7 +77,7 @@ def _described(signature: Signature) -> str:
 
 def needs_warning(replay: Replay) -> bool:
     """An app with nothing to call needs none, although a strict deploy refuses it."""
-    return bool(replay.failed or replay.inputs or replay.incomplete or replay.vectors)
+    return bool(breaks_callers(replay) or replay.inputs or replay.incomplete)
 
 
 def in_words(replay: Replay) -> str:
@@ -84,6 +85,8 @@ def in_words(replay: Replay) -> str:
     rows = f"{replay.rows} recent row{'s' * (replay.rows != 1)}"
     if replay.failed:
         parts = [f"fails {replay.failed} of {rows} that version {replay.against} answered ({', '.join(replay.errors)})"]
+    elif replay.fails_home_page:
+        parts = [f"fails `GET /` with a server error, which version {replay.against} has answered"]
     elif replay.rows:
         parts = [f"answers {replay.rows} of {rows}"]
     elif replay.called:

@@ -29,11 +29,13 @@ from idunno.inputs.tables.frames import Frame
 from idunno.inputs.tensors.feeds import Group, feeds, origin_of
 from idunno.ipc.control import Replayed
 from idunno.ipc.inference import ROWS_MAX
-from idunno.ipc.replay_page import RECORD_BYTES_MAX, Record, ReplayPage
+from idunno.ipc.replay_page import HOME_PAGE, RECORD_BYTES_MAX, Record, ReplayPage
 from idunno.models import parameters
+from idunno.models.hosted import link_advice
 from idunno.models.signature import BYTES, TEXT, Signature, TensorSpec, takes_raw
 from idunno.runner.adapters.code_errors import SANDBOX_HINT
 from idunno.runner.batching.batched_model import BatchedModel
+from idunno.runner.health.path import HealthPath
 from idunno.runner.interface.model import BatchRejected, CallContext, Model, Rejected, Resized
 
 BURST: Final = 200
@@ -241,6 +243,9 @@ def _arrow_file(table: Any) -> bytes:
 
 def replay(model: BatchedModel, content: bytes) -> Replayed:
     """Run a record. The process must serve nothing else."""
+    if content == HOME_PAGE:
+        app = model.inner.web
+        return Replayed({OTHER: 1} if app and HealthPath(app, "/", link_advice.current.served_at).is_broken() else {})
     call = msgspec.msgpack.decode(content, type=_Call)
     count = len(call.digests)
     try:

@@ -24,7 +24,7 @@ from idunno.base.text import one_line
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord, ports_of
 from idunno.features.replay import core
 from idunno.features.replay.core import CRASH, ERRORS, OTHER, SANDBOX, breaks_callers, fails_all, in_words
-from idunno.ipc.replay_page import RING_BYTES, Record
+from idunno.ipc.replay_page import HOME_PAGE, RING_BYTES, Record
 from idunno.models.hosted.web import WEB
 from idunno.models.signature import Signature
 from idunno.node.system.context import NodeContext
@@ -97,6 +97,9 @@ class ReplayService:
         except IdunnoError, TimeoutError:  # the result says that the replay is incomplete
             signature, records, silent = None, [], ["the file store"]
         config = machine.configs.of(model)
+        # A page is not declared free of effects, and a health path is its owner's choice of a check.
+        if ports_of(new) or config.links or config.health:
+            records = [one if one.rows else replace(one, content=b"") for one in records]
         return Replayer(new, serving.version, signature, records, silent, config.health, config.request_timeout)
 
     async def records_of(self, version: ModelRecord) -> list[Record]:
@@ -158,9 +161,9 @@ class ReplayService:
 
 
 def _records_in(channel: ProcessChannel) -> list[Record]:
-    """An empty one stands for a web app's other requests."""
+    """One without rows stands for a web app's other requests."""
     activity = channel.activity
-    others = [Record(activity.last_s, 0, b"")] if activity.last_begun else []
+    others = [Record(activity.last_s, 0, HOME_PAGE * activity.has_home_page)] if activity.last_begun else []
     return channel.replay.records() + others
 
 
@@ -175,11 +178,13 @@ def _recent(records: Iterable[Record]) -> list[Record]:
 
 
 def _first(records: Iterable[Record]) -> list[Record]:
-    """As many as make a sample. One empty record stands for all."""
+    """As many as make a sample. One record without rows stands for all."""
     found, empty, rows, left = list[Record](), list[Record](), 0, RING_BYTES
     for record in records:
         if not record.rows:
-            empty = empty or [Record(record.at_s, 0, b"")]
+            is_home_page = record.content == HOME_PAGE
+            if is_home_page or not empty:
+                empty = [Record(record.at_s, 0, HOME_PAGE * is_home_page)]
         elif rows < ROWS and len(record.content) <= left:
             found.append(record)
             rows, left = rows + record.rows, left - len(record.content)
@@ -209,7 +214,8 @@ class Replayer:
         self._health, self._request_timeout_s = health, request_timeout_s
         is_app = old is not None and old.kind == WEB and not old.is_engine
         self._lacks_app_rows = is_app and not self._records and not (silent and old and old.route)
-        self.has_rows = bool(self._records)
+        self._has_home_page = not self._records and any(record.content == HOME_PAGE for record in records)
+        self.has_rows = bool(self._records) or self._has_home_page
         why = uncalled = ""
         if silent:
             why = f"{', '.join(silent)} did not send the rows of version {against}"
@@ -221,10 +227,13 @@ class Replayer:
         elif old is not None and old.streams:
             why = "streams are not recorded"
         self._result = api.Replay(
-            against, incomplete="" if self.has_rows else _shortened(why), uncalled=_shortened(uncalled)
+            against, incomplete="" if self._records else _shortened(why), uncalled=_shortened(uncalled)
         )
 
     async def run(self, runner: Runner, new: Signature | None) -> None:
+        if self._has_home_page:
+            self._result = replace(self._result, fails_home_page=await _fails_home_page(runner))
+            return
         if ports_of(self._version) and (new is None or not new.declares_rows):
             self._result = replace(self._result, incomplete="it has a network, so a row may have effects")
             return
@@ -241,7 +250,8 @@ class Replayer:
             except IdunnoError as error:  # its text may quote a row
                 if not runner.alive and not isinstance(error, ModelDied):
                     self._result = replace(self._result, incomplete=f"a call gave no result within {timeout_s:g} s")
-                    self._count(record.rows, {TimeoutError.__name__: record.rows})
+                    if not (new and new.stepwise):  # its requests have no limit for a whole row
+                        self._count(record.rows, {TimeoutError.__name__: record.rows})
                     return
                 self._count(record.rows, {OTHER if runner.alive else CRASH: record.rows})
             if not runner.alive or _now_s() > end_s:
@@ -272,7 +282,9 @@ class Replayer:
             errors=[kind for kind, _ in (+self._errors).most_common(ERRORS_SHOWN)],
         )
         if (old := self._old) and new:
-            inputs, vectors = _shortened(core.input_changes(old, new)), core.vector_changes(old, new)
+            is_unprobed = ports_of(self._version) and not new.probes  # a probe might have had effects
+            vectors = "" if is_unprobed else core.vector_changes(old, new)
+            inputs = _shortened(core.input_changes(old, new))
             result = replace(result, inputs=inputs, is_reordered=core.is_reordered(old, new), vectors=vectors)
         if self._lacks_app_rows and (called := self._called_instead(new)):
             result = replace(result, incomplete="", uncalled="", called=_shortened(called))
@@ -291,6 +303,13 @@ class Replayer:
         if self._health:
             return f"its health path {self._health}"
         return "its example" if new.example or self._version.has_example else ""
+
+
+async def _fails_home_page(runner: Runner) -> bool:
+    try:
+        return bool((await runner.replay(HOME_PAGE, timeout_s=RECORD_S)).errors)
+    except IdunnoError:  # the request has ended its process
+        return True
 
 
 def _shortened(text: str) -> str:

@@ -33,6 +33,7 @@ REJECTED_S: Final = 3.0
 STEP_S: Final = 0.5
 BAD_REQUEST: Final = 400
 TOO_MANY_REQUESTS: Final = 429
+SERVER_ERROR: Final = 500
 REDIRECTS: Final = range(300, 400)
 REJECTIONS: Final = (*REDIRECTS, 400, 401, 402, 403, 404, 405, 421)
 
@@ -63,6 +64,15 @@ class HealthPath:
                 hint = f"if it needs more than {ready_s:.0f} s to become ready, {timeouts.advice('load_timeout')}"
                 raise Unhealthy(f"{path_failure(self._path, status)}; {hint}")
             time.sleep(STEP_S)
+
+    def is_broken(self) -> bool:
+        """Whether it keeps responding 500, as after an exception. Any other status may be meant."""
+        began_s = timeouts.load_clock_s()
+        while self._find_request(began_s + READY_S) == SERVER_ERROR:
+            if timeouts.load_clock_s() - began_s >= REJECTED_S:
+                return True
+            time.sleep(STEP_S)
+        return False
 
     def watch(self, report: Callable[[Symptom | None], None], is_busy: Callable[[], bool]) -> None:
         threading.Thread(target=self._check_for_ever, args=(report, is_busy), name="health", daemon=True).start()

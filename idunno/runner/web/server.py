@@ -264,6 +264,9 @@ class WebServer:
             self._close(call)
         if call.is_declared and event.is_last and is_first and event.status < 300:
             self._observe(call, bytes(data))
+        # The replay needs a load of its own, which takes too long for a container.
+        if call.request.path == b"/" and event.status == 200 and self._app.is_in_process and _is_plain(call.request):
+            self._activity.report_home_page()
 
     def _close(self, call: AppCall) -> None:
         del self._calls[call.number]
@@ -329,6 +332,11 @@ class WebServer:
             sys.stderr.write(_stacks(call.task))
         call.task.cancel()
         self._answer_if_ready(call)
+
+
+def _is_plain(request: WebRequest) -> bool:
+    has_login = any(name in (b"cookie", b"authorization") for name, _ in request.headers)
+    return request.method == "GET" and not request.query and not has_login
 
 
 def _has_neural_library() -> bool:

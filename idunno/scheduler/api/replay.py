@@ -22,11 +22,12 @@ class Replay(msgspec.Struct, AsDataclass, frozen=True):
     uncalled: str = ""  # of a web app with requests, but nothing to call: what to do about it
     is_reordered: bool = False  # it takes the same columns in another order
     vectors: str = ""  # of an embedding model: why its vectors cannot be mixed with the earlier ones
+    fails_home_page: bool = False  # of a web app: `GET /` responds 500, where the earlier version has answered it
 
     @property
     def passed(self) -> bool:
         """Whether a strict deploy accepts it."""
-        return not (self.failed or self.inputs or self.incomplete or self.uncalled or self.vectors)
+        return not any((self.failed, self.inputs, self.incomplete, self.uncalled, self.vectors, self.fails_home_page))
 
 
 def encode(replay: Replay) -> bytes:

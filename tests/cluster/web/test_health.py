@@ -127,3 +127,24 @@ def test_a_started_node_calls_its_models_and_names_the_others(cluster, tmp_path)
     (tmp_path / "flag").unlink()
     cluster.command("restart", "plain")
     assert cluster.json("status", "--wait=30")["uncalled"] == {"n1": ["picky"]}
+
+
+def test_an_app_whose_home_page_breaks_does_not_take_over(cluster, call, tmp_path):
+    code = """
+import os
+visits = open("visits", "ab", buffering=0)
+
+def app(environ, start):
+    visits.write(b".")
+    start(os.environ["STATUS"], [])
+    return [b"%d" % visits.tell()]
+"""
+    app = project(tmp_path / "app", "main.py", code)
+    with idunno.connect(cluster.directory, timeout_s=120) as client:
+        for _ in range(2):
+            client.deploy("site", app, web="main:app", env={"STATUS": "200 OK"})
+            assert call("/web/site/") == b"1"  # the process that serves has not seen the check
+        (tmp_path / "app/main.py").write_text(code.replace("STATUS", "TYPO"))
+        with pytest.raises(idunno.ModelFailed, match="GET /"):
+            client.deploy("site", app)
+        assert call("/web/site/") == b"2"
