@@ -247,6 +247,6 @@ def test_a_leavers_schedule_runs_on_with_her_files(team, tmp_path):
     with log_in(team, "dee") as dee, idunno.connect(str(team.directory)) as admin:
         dee.put(table, "dees/table.csv")
         dee.add_schedule("dees", "shop", "sdfs:dees/", output="sdfs:dees-out/", cron="@yearly")
-        dee.run_schedule("dees").wait()
+        dee.wait(dee.run_schedule("dees"))
         assert admin.transfer(all_of="dee", to="bob").warnings == []
-    assert team.bob.run_schedule("dees").wait().state == "success"
+    assert team.bob.wait(team.bob.run_schedule("dees")).state == "success"
