@@ -97,7 +97,7 @@ class ReplayService:
         except IdunnoError, TimeoutError:  # the result says that the replay is incomplete
             signature, records, silent = None, [], ["the file store"]
         config = machine.configs.of(model)
-        # A page is not declared free of effects, and a health path is its owner's choice of a check.
+        # A page may have effects, and a health path is its owner's choice of a check.
         if ports_of(new) or config.links or config.health:
             records = [one if one.rows else replace(one, content=b"") for one in records]
         return Replayer(new, serving.version, signature, records, silent, config.health, config.request_timeout)
