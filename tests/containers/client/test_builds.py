@@ -160,5 +160,6 @@ def test_a_target_and_arguments_of_both_kinds_are_applied_kept_and_declared(clie
     entry = f'path = "site"\ntarget = "live"\nbuild_args = ["TOKEN", "WORD=one"]\narguments = {arguments}'
     assert not client.apply(write_files(project.parent, {"cluster.toml": f"[models.built]\n{entry}"}) / "cluster.toml")
     client.deploy("built", project, told=told.append)
-    assert call() == "one"
-    assert "`--build-arg TOKEN`" in str(told)
+    assert call() == "one hunter2"
+    assert "--build-arg TOKEN" in str(told)
+    assert "hunter2" not in str(told)
