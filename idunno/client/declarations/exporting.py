@@ -94,7 +94,9 @@ async def export(cluster: Client, path: str | os.PathLike[str] | None, models: s
         with suppress(PermissionDenied):  # a comment says so
             tracking[name] = await tracking_of(cluster, application)
         omitted += omissions.of_application(application, may_see_tracking=name in tracking)
-    streams = await cluster.streams()
+    all_streams = await cluster.streams()
+    streams = [one for one in all_streams if one.source]
+    omitted += [f"stream {one.name}, whose addresses only admins see" for one in all_streams if not one.source]
     owners |= {f"application {name}": one.owner for name, one in applications.items()}
     omitted += omissions.of_streams(streams)
     locations, schedules = await compat.locations_and_schedules(cluster)
@@ -143,26 +145,16 @@ async def _model_entry(
         entry = _with_servers(bare, await stored_bytes(cluster, stored, upstream.FILE))
     elif models is not None and spec.launch.container is not None:
         folder = models / f"{check_label('model', info.model)}-{stored.settings.version}"
-        try:
-            await export_image(cluster, stored, spec.launch.container.image, folder / EXPORTED_IMAGE)
-            await export_fetched(cluster, stored, folder)
-        except PermissionDenied:
-            entry = bare
-            omitted.append("its image, which only its owners and admins can read")
-        else:
-            await _fetch_model(cluster, stored, folder, None if env == spec.launch.env else env)
-            entry = replace(bare, path=await asyncio.to_thread(lambda: os.path.relpath(folder, start)))
+        await export_image(cluster, stored, spec.launch.container.image, folder / EXPORTED_IMAGE)
+        await export_fetched(cluster, stored, folder)
+        await _fetch_model(cluster, stored, folder, None if env == spec.launch.env else env)
+        entry = replace(bare, path=await asyncio.to_thread(lambda: os.path.relpath(folder, start)))
     elif models is not None:
         folder = models / f"{check_label('model', info.model)}-{stored.settings.version}"
-        try:
-            await export_fetched(cluster, stored, folder)
-        except PermissionDenied:
-            entry = bare
-            omitted.append("its fetched files, which only its owners and admins can read")
-        else:
-            await _fetch_model(cluster, stored, folder, None if env == spec.launch.env else env)
-            place, api = await asyncio.to_thread(_as_deployed, folder, stored, info.runtime, start)
-            entry = replace(bare, path=place, api=api)
+        await export_fetched(cluster, stored, folder)
+        await _fetch_model(cluster, stored, folder, None if env == spec.launch.env else env)
+        place, api = await asyncio.to_thread(_as_deployed, folder, stored, info.runtime, start)
+        entry = replace(bare, path=place, api=api)
     else:
         entry = _with_source(bare, info, await origin_of_version(cluster, stored), env)
         if entry.path and has_fetched(stored):
