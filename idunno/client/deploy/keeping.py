@@ -189,8 +189,9 @@ async def _with_source_options(
     recorded = entry.given or await _inferred(client, serving, entry)
     web = recorded.web if ":" in recorded.web else ""
     old = ProjectOptions(web=web, route=entry.launch.route, relax=recorded.relax, python=recorded.python)
-    project = _filled(given, old if given.path else ProjectOptions(python=recorded.python))
-    if given.path and (recorded.requirements or recorded.groups or recorded.extras):
+    has_files = bool(given.path) and not upstream.is_source(given.path)
+    project = _filled(given, old if has_files else ProjectOptions(python=recorded.python))
+    if has_files and (recorded.requirements or recorded.groups or recorded.extras):
         from idunno.planner.builds.redeploy import with_packages  # these would slow other deploys
         from idunno.planner.projects.find import root_of
 

@@ -87,7 +87,7 @@ def redeploy(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     write_files(tmp_path, {"app.py": APP, "model.py": "", "needs.txt": ""})
 
-    async def kept(case, **given):
+    async def kept(case, source="", **given):
         runtime, entry, path = SERVING[case]
         if case == "dockerfile":
             write_files(tmp_path, {"Dockerfile": "FROM python"})
@@ -102,7 +102,7 @@ def redeploy(tmp_path, monkeypatch):
         monkeypatch.setattr(keeping, "config_of", AsyncMock(return_value=ModelConfig()))
         monkeypatch.setattr(keeping, "choose_container", AsyncMock(return_value=in_container))
         return await keeping.keep_options(
-            None, DeployRequest("m", path, **{"project": ProjectOptions(inherited=needs), **given})
+            None, DeployRequest("m", source or path, **{"project": ProjectOptions(inherited=needs), **given})
         )
 
     return kept
@@ -144,3 +144,9 @@ async def test_only_a_source_of_another_kind_escapes_the_kept_options(redeploy):
     assert (request.api, request.counts) == ("", (2, 1, 3))
     with pytest.raises(InvalidArgument, match="no such entry point"):
         await kept.first_that_fits(partial(find, "python"))
+
+
+@pytest.mark.parametrize("case", ["model", "app"])
+async def test_a_server_that_replaces_it_keeps_no_start_or_packages(redeploy, case):
+    project = (await redeploy(case, "openai:http://127.0.0.1:17400")).request.project
+    assert (project.web, project.route, project.relax, project.requirements) == ("", "", False, None)
