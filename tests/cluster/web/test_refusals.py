@@ -48,7 +48,7 @@ def test_refusals_and_changed_files_reach_the_commands(tmp_path):
         assert warnings("models", "a") == {"tesseract", "ffmpeg", "upload.pdf"}
         assert not warnings("restart", "a")
 
-        assert warnings("deploy", "a", tmp_path, "--env", "RELEASE=2") == {"tesseract"}
+        assert warnings("deploy", "a", tmp_path, "--env", "RELEASE=2") == {"tesseract", "ffmpeg"}  # its page is tried
         upload()
         assert warnings("rollback", "a") == {"upload.pdf"}
 
