@@ -29,10 +29,9 @@ def fails_all(replay: Replay) -> bool:
 
 
 def breaks_callers(replay: Replay) -> bool:
-    """Whether the version takes over only with consent. Every replayed row had been answered.
-    Other outputs are the point of a new version, unless its columns may have been mixed up."""
-    is_mixed_up = replay.is_reordered and (replay.labels_differ or replay.outputs_differ)
-    return bool(replay.failed or replay.vectors or replay.fails_home_page or is_mixed_up)
+    """Whether the version takes over only with consent. Every replayed row had been answered. A
+    record names its columns, so it hides what a new order does to values without names."""
+    return bool(replay.failed or replay.vectors or replay.fails_home_page or (replay.rows and replay.is_reordered))
 
 
 def is_reordered(old: Signature, new: Signature) -> bool:

@@ -85,7 +85,7 @@ ENCODER = signature("a", "b", probes=((1.0, 0.0), (0.0, 1.0)))
         ([Replayed({"KeyError": 10})], {}),
         ([FINE, Replayed({"KeyError": 1})], {}),
         ([ModelFailed("killed, since it hangs")], {}),
-        ([Replayed({}, 1)], {"new": signature("b", "a")}),
+        ([FINE], {"new": signature("b", "a")}),
         ([], {"old": ENCODER, "new": signature("a", "b", probes=((0.5, 0.9), (0.9, 0.5)))}),
         ([], {"old": ENCODER}),
     ],
@@ -99,7 +99,6 @@ async def test_a_version_that_breaks_callers_needs_consent(responses, more):
 async def test_other_outputs_and_changes_that_no_caller_notices_need_no_consent():
     assert (await outcome(Replayed({}, 10), must_answer=True)).labels_differ == 10
     assert (await outcome(new=signature("b", "a"), must_answer=True)).rows == 0
-    assert (await outcome(FINE, new=signature("b", "a"), must_answer=True)).is_reordered
     assert not (await outcome(old=ENCODER, has_network=True, must_answer=True)).vectors
     slow = signature("a", "b", stepwise=True)
     assert (await outcome(ModelFailed("killed"), old=slow, new=slow, must_answer=True)).incomplete
