@@ -27,7 +27,7 @@ def times(lake, factor):
     """Deploy a version of the model `times`. A zero fails its row, until the factor is 5."""
     code = f"def predict(batch: list[dict]):\n    return [{factor} * r['x'] + 0 // (r['x'] or {factor == 5}) for r in batch]\n"
     (lake.folder / "times.py").write_text(code)
-    lake.client.deploy("times", lake.folder / "times.py")
+    lake.client.deploy("times", lake.folder / "times.py", yes=True)
 
 
 def factors(lake, format="parquet"):

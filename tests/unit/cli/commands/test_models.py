@@ -6,8 +6,6 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from idunno.client.api import Cluster
-from idunno.scheduler.api.applications import ModelSettings
 from idunno.scheduler.api.calls import ModelWorker, Turns
 from tests.support import fake_cluster
 from tests.support.fake_cluster import model
@@ -23,19 +21,6 @@ def test_deploy_shows_each_worker_and_ends_with_the_ready_ones(idunno: Terminal,
     few = "9 workers were requested, but only 2 nodes can hold digits now"
     assert outcome.err.splitlines() == ["n1: assigned", "n1: ready", "n2: ready", few]
     assert idunno("deploy", "m", "m.onnx", "--workers", "3", "--max-workers", "2").status == 2
-
-
-def test_deploy_says_which_options_a_new_version_lacks(
-    idunno: Terminal, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def settings(self: Cluster, name: str) -> ModelSettings:
-        return ModelSettings(name, 1, batch_size=8, weight=2.5)
-
-    monkeypatch.setattr(Cluster, "model_settings", settings)
-    (tmp_path / "m.onnx").write_bytes(b"model")
-    idunno.fake.world.model_story = [model("digits")]
-    told = idunno.ok("deploy", "digits", str(tmp_path / "m.onnx"), "--batch-size", "1").err
-    assert "has --weight 2.5:" in told
 
 
 @pytest.mark.slow

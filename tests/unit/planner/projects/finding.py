@@ -15,6 +15,15 @@ from idunno.planner.projects.find import find_project
 from idunno.planner.runs.options import ProjectOptions
 
 Files = Mapping[str, str | bytes]
+DJANGO = {
+    "manage.py": "",
+    "Procfile": "web: gunicorn shop.wsgi",
+    "shop/__init__.py": "",
+    "shop/wsgi.py": "import os\nfrom django.core.wsgi import get_wsgi_application\n"
+    "os.environ.setdefault('DJANGO_SETTINGS_MODULE', 'shop.settings')\napplication = get_wsgi_application()",
+    "shop/settings.py": "INSTALLED_APPS = []\nROOT_URLCONF = 'shop.urls'\nDATABASES = {'NAME': BASE_DIR / 'dev.db'}",
+    "shop/urls.py": "Item.objects.count()",
+}
 PREDICT = "def predict(batch):\n    return batch\n"
 
 

@@ -12,7 +12,7 @@ from idunno.models.findings import Kind
 from idunno.models.hosted.config import ModelConfig
 from idunno.planner.advice.attempts import plan_attempt
 from idunno.planner.runs.options import Previous, ProjectOptions
-from tests.unit.planner.projects.finding import PREDICT, _in_a_project, find, sent  # noqa: F401
+from tests.unit.planner.projects.finding import DJANGO, PREDICT, _in_a_project, find, sent  # noqa: F401
 
 FLASK = "from flask import Flask\napp = Flask(__name__)\n"
 PICKLE = pickle.dumps({})
@@ -62,15 +62,6 @@ def test_a_training_gets_its_data_without_credentials():
 
 
 QUERY = f"{FLASK}sqlite3.connect('dev.db').execute('select * from users')\n"
-DJANGO = {
-    "manage.py": "",
-    "Procfile": "web: gunicorn shop.wsgi",
-    "shop/__init__.py": "",
-    "shop/wsgi.py": "import os\nfrom django.core.wsgi import get_wsgi_application\n"
-    "os.environ.setdefault('DJANGO_SETTINGS_MODULE', 'shop.settings')\napplication = get_wsgi_application()",
-    "shop/settings.py": "INSTALLED_APPS = []\nROOT_URLCONF = 'shop.urls'\nDATABASES = {'NAME': BASE_DIR / 'dev.db'}",
-    "shop/urls.py": "Item.objects.count()",
-}
 LOCAL = {".gitignore": "*.db", "dev.db": "rows", "data/.gitignore": "*.csv", "data/labels.csv": "a"}
 
 

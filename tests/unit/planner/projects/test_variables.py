@@ -11,8 +11,7 @@ from idunno.models.hosted.config import ModelConfig
 from idunno.models.kinds.launch import DEFAULTS_SINCE
 from idunno.planner.advice.attempts import plan_attempt
 from idunno.planner.runs.options import ProjectOptions
-from tests.unit.planner.projects.finding import PREDICT, _in_a_project, contents, find, sent  # noqa: F401
-from tests.unit.planner.projects.test_private_files import DJANGO
+from tests.unit.planner.projects.finding import DJANGO, PREDICT, _in_a_project, contents, find, sent  # noqa: F401
 
 FLASK = "import os\nfrom flask import Flask\napp = Flask(__name__)\n"
 LOADS = "from dotenv import load_dotenv\nload_dotenv()\n"
