@@ -120,7 +120,8 @@ def test_a_reader_sees_no_path_or_log_and_a_stranger_no_route_or_setting(page, c
     _, request, _ = send(cluster, "GET", f"/web/shop{PATH}")
     assert f"GET {PATH}" in cluster.look("trace", request)
     with log_in(cluster, "rita", "--role", "reader") as rita:
-        assert "orders" not in repr(rita.trace(request))
+        with pytest.raises(idunno.NotFound):
+            rita.trace(request)
         page.open(rita.dashboard_link().url)
     page.go("models/shop")
     page.shows("Only its owners", ".settings")

@@ -229,10 +229,10 @@ def test_users_do_what_their_role_allows_and_no_more(cluster: Cluster, tmp_path:
         try:
             cluster.json("login", address, "--token", short, "--name", cluster.home.name)
         except CommandFailed as failure:
-            return failure.error
+            return failure.error if "expired" in failure.error else None
         return None
 
-    assert "expired" in until(expired, "the token to expire")
+    until(expired, "the token to expire")
 
 
 def test_garbage_from_outside_changes_nothing(cluster: Cluster) -> None:

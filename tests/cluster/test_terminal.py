@@ -276,6 +276,7 @@ BUSY = [
     Step("owner share --schedule yearly --with billing-service", "shared with billing-service: the schedule yearly"),
     table("owner ls", "schedule +yearly .*billing-service"),
     Step("owner unshare --schedule yearly --with billing-service", "not shared with billing-service"),
+    Step("owner share in/ --with billing-service", "shared with billing-service: in/"),
     Step("owner transfer --schedule yearly --to billing-service", "transferred to billing-service"),
     Step("schedule accept yearly", "belongs to billing-service"),
     table("audit --object yearly", "schedule.accept +yearly"),

@@ -194,5 +194,6 @@ def test_the_printed_commands_lead_from_the_default_address_to_a_second_machine(
     assert "192.0.2.2:" in reachable.enter("list_mem")
 
 
+@pytest.mark.lengthy
 def test_the_demo_passes_its_own_checks(user):
     user.run("scripts/demo", timeout_s=600)

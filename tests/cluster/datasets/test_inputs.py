@@ -218,7 +218,7 @@ def test_chosen_column_is_not_cut_at_blanks_and_json_keeps_optional_keys(lake):
 def test_part_without_a_header_needs_names_also_on_a_later_night(lake):
     (lake.folder / "first.py").write_text("def predict(batch):\n    return batch[:, 0]\n")
     (lake.folder / "first.toml").write_text('columns = ["a", "day", "b"]\n')
-    lake.client.deploy("first", lake.folder / "first.py")
+    lake.client.deploy("first", lake.folder / "first.py", yes=True)
     lake.put("a.csv", b"b,day,a\n1,2,0.5\n")
     lake.run("first")
     lake.put("b.csv", b"1,2,0.5\n")

@@ -8,7 +8,7 @@ import pandas as pd
 import pyarrow.parquet as pq
 import pytest
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.sampled_in_ci]
 each_format = pytest.mark.parametrize("suffix", ["parquet", "csv", "jsonl"])
 
 

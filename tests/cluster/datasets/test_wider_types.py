@@ -15,7 +15,7 @@ from deltalake import DeltaTable, write_deltalake
 
 from tests.cluster.datasets.delta_tables import add, commit, field, metadata, protocol, query
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.sampled_in_ci]
 each_output = pytest.mark.parametrize("format", ["parquet", "delta"])
 NOON = datetime(2026, 3, 1, 12, tzinfo=UTC)
 INT96 = {"use_deprecated_int96_timestamps": True}

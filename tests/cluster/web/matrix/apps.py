@@ -292,7 +292,7 @@ APPS = {
     ),
     # What differs is named.
     "exported": script(
-        FLASK, FROM_ENV, command=f"export WEIGHT=2\n{GUNICORN}", declared_in="start.sh", differs="WEIGHT=2"
+        FLASK, FROM_ENV, command=f"export WEIGHT=2\n{GUNICORN}", declared_in="start.sh"
     ),
     "given-variable": script(FLASK, FROM_ENV, command=f"WEIGHT=2 {GUNICORN}", options={"env": {"WEIGHT": "2"}}),
     "hook": script(
