@@ -7,7 +7,6 @@ import posixpath
 import re
 from collections.abc import Collection, Sequence
 from dataclasses import replace
-from pathlib import Path
 from typing import Final
 
 import msgspec

@@ -245,7 +245,9 @@ def replay(model: BatchedModel, content: bytes) -> Replayed:
     """Run a record. The process must serve nothing else."""
     if content == HOME_PAGE:
         app = model.inner.web
-        return Replayed({OTHER: 1} if app and HealthPath(app, "/", link_advice.current.served_at).is_broken() else {})
+        return Replayed(
+            {OTHER: 1} if app and HealthPath(app, "/", tuple(link_advice.current.served_at)).is_broken() else {}
+        )
     call = msgspec.msgpack.decode(content, type=_Call)
     count = len(call.digests)
     try:

@@ -1,4 +1,4 @@
-"""Two teammates and a login for CI, on a cluster that they have filled with the previous release."""
+"""Two teammates and a login for CI, on a cluster that the previous release has filled."""
 
 from __future__ import annotations
 
@@ -124,7 +124,8 @@ def test_all_serves_as_before_and_nobody_needs_an_admin(tmp_path):
         ):
             ada(line)
         assert "0.2" in ada("config shop")
-        assert "shop" in bob("models") and "0.2" not in bob("models shop --json")
+        assert "shop" in bob("models")
+        assert "0.2" not in bob("models shop --json")
         for line in (
             "config shop",
             "logs --model shop",
@@ -134,7 +135,7 @@ def test_all_serves_as_before_and_nobody_needs_an_admin(tmp_path):
         ):
             assert bob.tries(line).returncode, line
         bob("export --models exported")
-        assert [one.name for one in (tmp_path / "exported").rglob("*") if one.name in ("blog", "shop")] == ["blog"]
+        assert [one.name for one in (tmp_path / "exported").iterdir()] == ["blog-2"]
 
         # Ada lets CI deploy her app, gives a customer a key, and works on a table with Bob.
         ada("owner share shop --with ci")

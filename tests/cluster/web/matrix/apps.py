@@ -290,11 +290,9 @@ APPS = {
     "knows-its-server": script(
         FLASK, WEIGHTS, f"if 'gunicorn' in os.environ.get('SERVER_SOFTWARE', ''): {LOAD}", command=GUNICORN
     ),
-    # What differs is named.
-    "exported": script(
-        FLASK, FROM_ENV, command=f"export WEIGHT=2\n{GUNICORN}", declared_in="start.sh"
-    ),
+    "exported": script(FLASK, FROM_ENV, command=f"export WEIGHT=2\n{GUNICORN}", declared_in="start.sh"),
     "given-variable": script(FLASK, FROM_ENV, command=f"WEIGHT=2 {GUNICORN}", options={"env": {"WEIGHT": "2"}}),
+    # What differs is named.
     "hook": script(
         FLASK,
         WEIGHTS,

@@ -149,7 +149,8 @@ def test_filters_combine():
     world.now_ms = 9_000
     redeploy(world, ADMIN)
     assert entries(world, action="deploy", until_ms=8_999) == [("alice", "model.deploy")]
-    assert entries(world, since_ms=9_000)[-1:] == entries(world, user="root", object="digits") == [("root", "model.deploy")]
+    assert entries(world, since_ms=9_000) == [("root", "file.put"), ("root", "model.deploy")]
+    assert entries(world, user="root", object="digits") == [("root", "model.deploy")]
 
 
 def test_flood_of_many_actions_spares_the_deploys_of_others(monkeypatch):
