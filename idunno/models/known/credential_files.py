@@ -47,7 +47,8 @@ def is_credential_file(path: str, read: Callable[[str], str]) -> bool:
     """Whether a file is named like credentials, or has a private key."""
     base = posixpath.basename(path)
     may_be_key = path.endswith((".pem", ".txt", *CONFIGURATION)) or "." not in base
-    return bool(_FILES.fullmatch(base) or (may_be_key and _PRIVATE_KEY.search(read(path))))
+    is_template = path.endswith(".txt") and "templates" in path.split("/")  # as for the mail that resets a password
+    return bool((_FILES.fullmatch(base) and not is_template) or (may_be_key and _PRIVATE_KEY.search(read(path))))
 
 
 def has_password(path: str, read: Callable[[str], str]) -> bool:

@@ -34,6 +34,11 @@ def test_credentials_and_ignored_data_stay_unless_they_are_asked_for(module, cod
     assert {"dev.db", "server.key"} <= sent(find({".idunnoignore": "!dev.db\n!server.key"}, path))
 
 
+def test_the_template_of_a_mail_about_passwords_is_no_credential():
+    files = {"app.py": FLASK, "templates/mail/reset_password.txt": "Dear {{ user }}", "admin_password.txt": "x"}
+    assert sent(find(files)) == {"app.py", "templates/mail/reset_password.txt"}
+
+
 def test_they_stay_beside_a_model_file():
     files = {name: text for name, text in PROJECT.items() if name != "weights.pt"}
     assert sent(find(files | {"model.pkl": PICKLE})) == {"model.pkl", "rates.csv"}
