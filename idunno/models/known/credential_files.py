@@ -17,7 +17,8 @@ TOOL_SETTINGS: Final = (".flaskenv", ".npmrc", ".yarnrc", ".yarnrc.yml", ".conda
 
 _FILES: Final = re.compile(
     r"(?i).*\.(env|key|p12|pfx|ppk|jks|keytab|tfvars|tfstate.*)|id_(rsa|dsa|ecdsa|ed25519)|kubeconfig|pip\.conf"
-    r"|(.*[._-])?(secrets?|credentials?|creds|passwords?|(api|access)[_-]?keys?)(\.(json|ya?ml|toml|ini|cfg|txt|csv))?"
+    r"|(?!(reset|forgot|change)[_-]password\.txt)"  # these are templates of mails
+    r"(.*[._-])?(secrets?|credentials?|creds|passwords?|(api|access)[_-]?keys?)(\.(json|ya?ml|toml|ini|cfg|txt|csv))?"
     r"|(client_secret.*|token|kaggle)\.json"
 )
 _HIDDEN: Final = re.compile(
@@ -47,8 +48,7 @@ def is_credential_file(path: str, read: Callable[[str], str]) -> bool:
     """Whether a file is named like credentials, or has a private key."""
     base = posixpath.basename(path)
     may_be_key = path.endswith((".pem", ".txt", *CONFIGURATION)) or "." not in base
-    is_template = path.endswith(".txt") and "templates" in path.split("/")  # as for the mail that resets a password
-    return bool((_FILES.fullmatch(base) and not is_template) or (may_be_key and _PRIVATE_KEY.search(read(path))))
+    return bool(_FILES.fullmatch(base) or (may_be_key and _PRIVATE_KEY.search(read(path))))
 
 
 def has_password(path: str, read: Callable[[str], str]) -> bool:

@@ -62,8 +62,9 @@ class RunningCode:
             return False
         word = name if any(posixpath.basename(one) == base for one in self.sent) else base
         naming = "\n".join(one for one in texts if word in one and re.search(rf"""["'/]{re.escape(word)}["'?]""", one))
-        is_database = bool(_DATABASE.search(name))
-        if is_database and (any(map(_CREATES_TABLES.search, texts)) or not (self.root / name).stat().st_size):
+        is_database = why == IGNORED_DATA and bool(_DATABASE.search(name))
+        creates_it = not was_sent and any(map(_CREATES_TABLES.search, texts))  # new tables would lack the served rows
+        if is_database and (creates_it or not (self.root / name).stat().st_size):
             return False
         if was_sent:  # a pattern or a page may name it too
             suffix = re.compile(rf"""[*}}"']{re.escape(Path(name).suffix or "/" + base)}["']""")

@@ -35,7 +35,7 @@ def test_credentials_and_ignored_data_stay_unless_they_are_asked_for(module, cod
 
 
 def test_the_template_of_a_mail_about_passwords_is_no_credential():
-    files = {"app.py": FLASK, "templates/mail/reset_password.txt": "Dear {{ user }}", "admin_password.txt": "x"}
+    files = {"app.py": FLASK, "templates/mail/reset_password.txt": "Dear {{ user }}", "templates/api_key.txt": "x"}
     assert sent(find(files)) == {"app.py", "templates/mail/reset_password.txt"}
 
 
@@ -129,6 +129,7 @@ def test_a_migration_counts_only_where_it_runs():
         ("exists('dev.db')", ["dev.db"]),
         ("glob('data/*.csv')", ["data/labels.csv"]),
         ("open('a.key')", ["a.key"]),
+        ("connect('dev.db'); db.create_all()", ["dev.db"]),
         ("", []),
     ],
 )
