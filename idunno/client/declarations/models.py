@@ -312,8 +312,10 @@ async def _is_serving_number(cluster: Client, entry: ModelEntry, choices: Choice
 async def _is_version(cluster: Client, found: FoundModel, stored: StoredModel | None) -> bool:
     if found.conversion is not None:
         return await origin_of_version(cluster, stored) == found.origin()
-    if stored is not None and stored.runtime == WEB:  # the same files are the same version, by whichever options
+    if stored is not None and any(file.name == ENTRY for file in found.files):
         old = entry_in(await stored_bytes(cluster, stored, ENTRY) or b"{}")
-        start = old.launch.start or Start()  # its differences change nothing that runs
-        found = with_differences(with_given(found, old.given), start.differences, start.findings)
+        found = with_given(found, old.given)  # the same files are the same version, by whichever options
+        if stored.runtime == WEB:
+            start = old.launch.start or Start()  # its differences change nothing that runs
+            found = with_differences(found, start.differences, start.findings)
     return stored is not None and await asyncio.to_thread(is_stored, found, stored)
