@@ -24,8 +24,8 @@ BUSY = "import os\nparent = os.getppid()\nwhile os.getppid() == parent: pass"
 
 def llama(gguf, contender, threads):
     """8 tokens."""
-    from idunno.runtimes.gguf.engine import Engine
-    from idunno.runtimes.gguf.sizes import Sizes
+    from idunno.plugins.runtimes.gguf.engine import Engine
+    from idunno.plugins.runtimes.gguf.sizes import Sizes
 
     server = Engine(Path(gguf), Sizes(512, 1), threads)._server
     return lambda: server.handle_completions({"prompt": "x", "max_tokens": 8, "ignore_eos": True})
@@ -37,7 +37,7 @@ def onnxruntime(gguf, contender, threads):
     import onnxruntime as ort
     from huggingface_hub import hf_hub_download
 
-    from idunno.runtimes.encoder.engine import SPINNING
+    from idunno.plugins.runtimes.encoder.engine import SPINNING
 
     options = ort.SessionOptions()
     options.intra_op_num_threads = threads
@@ -54,7 +54,7 @@ def ctranslate2(gguf, contender, threads):
     from faster_whisper import WhisperModel
     from huggingface_hub import snapshot_download
 
-    from idunno.runtimes.whisper.convert import convert
+    from idunno.plugins.runtimes.whisper.convert import convert
 
     with tempfile.TemporaryDirectory() as folder:
         given = snapshot_download("openai/whisper-tiny", allow_patterns=["*.json", "model.safetensors"])

@@ -46,9 +46,9 @@ from idunno.models.kinds import ENTRY, find_model
 from idunno.models.kinds.interface import Setup
 from idunno.models.kinds.repositories import Choices
 from idunno.models.openai import finish
-from idunno.runtimes.encoder import engine
-from idunno.runtimes.encoder.functions import normalize
-from idunno.runtimes.encoder.settings import Settings
+from idunno.plugins.runtimes.encoder import engine
+from idunno.plugins.runtimes.encoder.functions import normalize
+from idunno.plugins.runtimes.encoder.settings import Settings
 
 MODEL = "sentence-transformers/all-MiniLM-L6-v2"
 CORES = len(os.sched_getaffinity(0))

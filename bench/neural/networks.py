@@ -36,7 +36,7 @@ from idunno.models.kinds import import_object, select
 from idunno.models.kinds.folders import repository_at
 from idunno.models.kinds.repositories import Choices
 from idunno.models.signature import ImagePreprocessing
-from idunno.runtimes.export import graphs, images
+from idunno.plugins.runtimes.export import graphs, images
 
 ROUNDS = 7
 

@@ -28,18 +28,18 @@ from idunno.gateway.http.request import APP_HOST, Handler, Request
 from idunno.gateway.http.router import Action, HttpRoute, Router
 from idunno.gateway.http.server import Server
 from idunno.gateway.inference.service import InferenceService
-from idunno.gateway.protocols.chat_apis import errors as chat_errors
-from idunno.gateway.protocols.chat_apis import routes as chat_apis
 from idunno.gateway.protocols.common.predictions import wait_for_signature as handle_later
-from idunno.gateway.protocols.mlflow import routes as mlflow
 from idunno.gateway.protocols.native import docs
 from idunno.gateway.protocols.native.openapi import with_document
 from idunno.gateway.protocols.native.routes import NativeRoutes
-from idunno.gateway.protocols.oip.routes import OipRoutes, ReadLarge
 from idunno.gateway.protocols.openai import errors as openai_errors
 from idunno.gateway.protocols.openai import routes as openai
-from idunno.gateway.protocols.registry import WEB_APP
 from idunno.gateway.protocols.web.routes import WebRouter
+from idunno.plugins.protocols.chat_apis import errors as chat_errors
+from idunno.plugins.protocols.chat_apis import routes as chat_apis
+from idunno.plugins.protocols.mlflow import routes as mlflow
+from idunno.plugins.protocols.oip.routes import OipRoutes, ReadLarge
+from idunno.plugins.protocols.registry import WEB_APP
 from idunno.wire.calls import Role
 from idunno.wire.http_keys import PREDICT, Rights
 

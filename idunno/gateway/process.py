@@ -56,13 +56,13 @@ from idunno.gateway.inference.core.web_calls import WebCall
 from idunno.gateway.inference.dispatcher import Dispatcher
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.inference.spinning import LoopSpinner
-from idunno.gateway.protocols.registry import GRPC
 from idunno.gateway.protocols.rpc.requests import RpcRequests
 from idunno.gateway.protocols.web.core.hosts import HostNames
 from idunno.gateway.reader_process import ReaderProcess
 from idunno.gateway.server import HttpServer
 from idunno.ipc.packets import Packets
 from idunno.ipc.parent import die_with
+from idunno.plugins.protocols.registry import GRPC
 
 log = logging.getLogger("idunno.gateway")
 

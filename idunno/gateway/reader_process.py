@@ -19,10 +19,10 @@ from idunno.base.errors import Exhausted, IdunnoError, TooLarge, from_code
 from idunno.base.malloc import give_back_large_blocks
 from idunno.base.tasks import Tasks
 from idunno.gateway.inference.core.request import DEADLINE_S, Body, ModelRoute, PackedRows, parts_of
-from idunno.gateway.protocols.oip.core import requests as oip
 from idunno.ipc.packets import Bytes, Ended, Packet, Packets, pair
 from idunno.ipc.parent import die_with
 from idunno.ipc.spawn import Child, spawn
+from idunno.plugins.protocols.oip.core import requests as oip
 
 IDLE_S: Final = 60.0
 """The process exits after this idle time. It takes 0.3 s to start, and holds 30 MB."""

@@ -27,23 +27,23 @@ from idunno.gateway.http.router import FOR_METRICS, HttpRoute, Router
 from idunno.gateway.http.server import Server
 from idunno.gateway.inference.core.request import Backend
 from idunno.gateway.inference.service import InferenceService
-from idunno.gateway.protocols.chat_apis import errors as chat_errors
-from idunno.gateway.protocols.chat_apis import routes as chat_apis
 from idunno.gateway.protocols.common.interface import load_protocol
 from idunno.gateway.protocols.common.starting import until_caught_up
-from idunno.gateway.protocols.mlflow import routes as mlflow
 from idunno.gateway.protocols.native import docs
 from idunno.gateway.protocols.native.openapi import with_document
 from idunno.gateway.protocols.native.routes import NativeRoutes
 from idunno.gateway.protocols.native.scrapes import scrape
-from idunno.gateway.protocols.oip.repository import Repository
-from idunno.gateway.protocols.oip.routes import OipRoutes, ReadLarge, read_here
 from idunno.gateway.protocols.openai import errors as openai_errors
 from idunno.gateway.protocols.openai import routes as openai
-from idunno.gateway.protocols.registry import GRPC, MLFLOW, WEB_APP
 from idunno.gateway.protocols.web.core.hosts import HostNames
 from idunno.gateway.protocols.web.host_routes import HostRouter
 from idunno.gateway.protocols.web.routes import WebRouter
+from idunno.plugins.protocols.chat_apis import errors as chat_errors
+from idunno.plugins.protocols.chat_apis import routes as chat_apis
+from idunno.plugins.protocols.mlflow import routes as mlflow
+from idunno.plugins.protocols.oip.repository import Repository
+from idunno.plugins.protocols.oip.routes import OipRoutes, ReadLarge, read_here
+from idunno.plugins.protocols.registry import GRPC, MLFLOW, WEB_APP
 from idunno.wire.calls import Role
 
 OTHER_DESCRIPTORS: Final = 64
@@ -82,7 +82,7 @@ class HttpServer(Server):
         clients, refusal = UserClients(access, connect), request.refusal
         durable, batches = DurableRoutes(access, connect), BatchRoutes(service, access, connect)
         if address.protocol == GRPC:
-            from idunno.gateway.protocols.grpc.routes import GrpcRoutes  # its libraries are an extra
+            from idunno.plugins.protocols.grpc.routes import GrpcRoutes  # its libraries are an extra
 
             routes = list(GrpcRoutes(service, read_large, clients).routes())
         elif address.protocol.startswith(MLFLOW):  # with /v2, as MLServer has both
@@ -153,7 +153,7 @@ class HttpServer(Server):
         self._site.store_durable = None if connect is no_node else durable.submit
         self._is_grpc = address.protocol == GRPC
         if self._is_grpc:
-            from idunno.gateway.protocols.grpc.connection import GrpcConnection
+            from idunno.plugins.protocols.grpc.connection import GrpcConnection
 
             self._connection = GrpcConnection
 

@@ -15,7 +15,7 @@ from idunno.base.errors import Conflict, Incompatible
 from idunno.base.malloc import give_back_free_memory, use_one_arena
 from idunno.base.open_files import raise_limit
 from idunno.base.tasks import Tasks, until_beat_s
-from idunno.connectors.folder.service import follow_folder
+from idunno.features.watched_folder.service import follow_folder
 from idunno.grep.log_tail import LogTail
 from idunno.node.app_stops import KILLS_FILE, kills_at_stop
 from idunno.node.directory.config import NodeConfig

@@ -38,7 +38,7 @@ from idunno.runner.signatures.example import example_of, with_example, with_name
 from idunno.runner.signatures.inferred import infer_signature
 from idunno.runner.signatures.releases import ReleaseWatch, refuse_pickles
 
-ACCELERATOR: Final = "idunno.runtimes.in_place.accelerator:Accelerator"
+ACCELERATOR: Final = "idunno.plugins.runtimes.in_place.accelerator:Accelerator"
 OnParts: TypeAlias = Callable[[list[ModelPart]], None]
 
 

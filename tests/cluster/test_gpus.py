@@ -81,7 +81,7 @@ def test_a_computed_index_is_checked_by_the_cpu_or_has_a_warning(cluster, tmp_pa
 
 def test_an_encoder_answers_as_on_the_cpu(cluster, tmp_path):
     folder, texts = str(embedding_model(tmp_path)), ["a cat", "a much longer text about a dog"]
-    with patch("idunno.runtimes.encoder.find.REQUIREMENTS", ()):  # the nodes have its engine
+    with patch("idunno.plugins.runtimes.encoder.find.REQUIREMENTS", ()):  # the nodes have its engine
         for device in ("cpu", "gpu"):
             cluster.look("deploy", device, folder, "--device", device, "--workers", "1")
     np.testing.assert_allclose(

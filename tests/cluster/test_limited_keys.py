@@ -31,7 +31,7 @@ def cluster(tmp_path_factory):
     with cluster:
         cluster.http = {member["name"]: member["http"] for member in cluster.members()}
         cluster.look("deploy", "price", str(folder / "price.py"), "--workers", "1")
-        with patch("idunno.runtimes.encoder.find.REQUIREMENTS", ()):  # the nodes have its engine
+        with patch("idunno.plugins.runtimes.encoder.find.REQUIREMENTS", ()):  # the nodes have its engine
             cluster.look("deploy", "tiny", str(embedding_model(tmp_path_factory.mktemp("tiny"))), "--workers", "1")
         cluster.look("app", "set", "pipe", "price")
         for name in ("price", "pipe"):

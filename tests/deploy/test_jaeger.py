@@ -11,7 +11,7 @@ import h2.connection
 import h2.events
 import pytest
 
-from idunno.gateway.protocols.grpc.messages import MESSAGES
+from idunno.plugins.protocols.grpc.messages import MESSAGES
 from tests.cluster.harness import DIGITS, Cluster, free_ports, until
 from tests.connectors.servers import Server, program
 

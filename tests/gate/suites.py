@@ -111,7 +111,7 @@ PYTHONS = Suite(
 )
 RELEASES = Suite((Step("releases of libraries", "python -m pytest tests/releases"),), PYTHONS.tools)
 SKLEARN = Suite(
-    (Step("scikit-learn", "python -m tests.unit.runtimes.in_place.sklearn_suite"),),
+    (Step("scikit-learn", "python -m tests.unit.plugins.runtimes.in_place.sklearn_suite"),),
     variables={"OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1"},
 )
 MODELS = Suite(

@@ -20,7 +20,7 @@ from tokenizers import Tokenizer
 import idunno
 from idunno.models.openai import TRANSCRIPTIONS
 from idunno.models.signature import SPEECH
-from idunno.runtimes.whisper.convert import convert
+from idunno.plugins.runtimes.whisper.convert import convert
 from tests.support.python_models import serve, write  # noqa: F401
 from tests.support.samples.recordings import CODECS, RATE, recording, silence, tone
 

@@ -13,7 +13,7 @@ SANDBOXED = (
     "worker/environments/unpack_process.py",  # pip runs on the node's Python
     *("runner/**/*.py", "features/training/runner/*.py"),
     # These are imported by their names.
-    *("runtimes/**/*.py", "features/gpus/runner/cuda.py", "features/gpus/runner/vulkan.py"),
+    *("runtimes/**/*.py", "plugins/runtimes/**/*.py", "features/gpus/runner/cuda.py", "features/gpus/runner/vulkan.py"),
 )
 """Where the imports of a sandboxed process begin."""
 

@@ -44,7 +44,9 @@ NEVER = {
     "cli": {"gateway", "runner", "worker", "local"},
 }
 """Earlier packages that belong to another process."""
-PLUGGABLE = ("features", "connectors")
+PLUGGABLE = ("features",)
+LAYER_OF_FAMILY = {"runtimes": "runtimes", "protocols": "gateway", "connectors": "client"}
+"""A family of plug-ins follows the rules of the package in whose process it runs."""
 LAYER_OF_PART = {
     "service": "node",
     "routes": "gateway",
@@ -91,9 +93,11 @@ NOT_IN_A_NODE = (
 
 def layer(module: str) -> str | None:
     """The package whose rules a module follows; None for shared parts and for other projects."""
-    top, package, _, part, *_ = [*module.split("."), "", "", ""]
+    top, package, name, part, *_ = [*module.split("."), "", "", ""]
     if top != "idunno" or package.startswith("_"):
         return None
+    if package == "plugins":
+        return "base" if part in ("registry", "") else LAYER_OF_FAMILY[name]
     return LAYER_OF_PART.get(part) if package in PLUGGABLE else package or None
 
 
@@ -137,7 +141,7 @@ def test_clients_use_only_promised_calls() -> None:
 
 def test_every_package_has_its_place() -> None:
     found = {path.name for path in TOP.iterdir() if (path / "__init__.py").exists()}
-    assert found == {*ORDER, *PLUGGABLE}
+    assert found == {*ORDER, *PLUGGABLE, "plugins"}
     parts = {path.stem for name in PLUGGABLE for path in TOP.glob(f"{name}/[!_]*/[!_]*")}
     assert parts <= {"api", "core", "pages", *LAYER_OF_PART}
 

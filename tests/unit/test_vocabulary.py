@@ -42,17 +42,17 @@ DEFINE_ALIASES = {
     "idunno/client/admin/operations.py": "mend",
     "idunno/client/serving/signatures.py": "contract",
     "idunno/client/sync.py": "contract",
-    "idunno/connectors/folder/api.py": "passed by",
+    "idunno/features/watched_folder/api.py": "passed by",
     "idunno/features/dashboard/pages/views/models.js": "pictures",
     "idunno/models/configs.py": "processor",  # keys of Hugging Face
     "idunno/models/kinds/interface.py": "contract",
     "idunno/models/batching.py": "made-up",
     "idunno/models/signature.py": "picture",
     "idunno/runner/interface/signature.py": "picture",
-    "idunno/runtimes/onnx/load.py": "picture",
-    "idunno/runtimes/encoder/tokens.py": "processors",  # a module of tokenizers
-    "idunno/runtimes/encoder/answers.py": "questions",  # the input of question answering
-    "idunno/runtimes/export/text_side.py": "processors",
+    "idunno/plugins/runtimes/onnx/load.py": "picture",
+    "idunno/plugins/runtimes/encoder/tokens.py": "processors",  # a module of tokenizers
+    "idunno/plugins/runtimes/encoder/answers.py": "questions",  # the input of question answering
+    "idunno/plugins/runtimes/export/text_side.py": "processors",
     "idunno/runtimes/python/jvm.py": "processor",  # an option of the JVM
     "idunno/sdfs/core/api.py": "rotten",
     "docs/integrations/hugging-face.md": "questions",

@@ -20,7 +20,7 @@ from sklearn.ensemble import RandomForestClassifier
 from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import OneHotEncoder
 
-from idunno.runtimes.gguf.find import ENGINE
+from idunno.plugins.runtimes.gguf.find import ENGINE
 from tests.support.gguf import write_gguf
 
 PYTHON_MODELS = {  # the body of predict(batch), where each row is one number

@@ -39,9 +39,9 @@ from idunno.cli.common.table_options import (
 from idunno.cli.common.wait_reason import WaitReason
 from idunno.client.jobs.connectors import Target, source_of
 from idunno.client.tables.formats import FORMATS, JSON_LINES
-from idunno.connectors.registry import scheme_of, without_secrets
 from idunno.features.datasets import cli as datasets
 from idunno.features.training.cli import cancel_training, refuse_training, trainings_as_jobs
+from idunno.plugins.connectors.registry import scheme_of, without_secrets
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster

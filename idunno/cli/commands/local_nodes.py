@@ -142,7 +142,7 @@ def up(
 
     Up to 100 nodes start, a few at a time. The default --timeout is a minute for each ten nodes.
     """
-    from idunno.connectors.folder import cli as model_folder
+    from idunno.features.watched_folder import cli as model_folder
     from idunno.node.admin import up_and_down
 
     path = local_directory(directory)

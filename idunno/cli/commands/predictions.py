@@ -23,7 +23,7 @@ from idunno.cli.common.table_options import (
     output_option,
     param_option,
 )
-from idunno.connectors.registry import connector_of, scheme_of, without_secrets
+from idunno.plugins.connectors.registry import connector_of, scheme_of, without_secrets
 
 if TYPE_CHECKING:
     from idunno.client.serving.predictions import Prediction

@@ -20,8 +20,8 @@ from idunno.base.disk import Buffer
 from idunno.base.errors import Conflict, InvalidArgument, NotFound
 from idunno.base.ids import BlockId
 from idunno.client.admin.archive_folder import Folder
-from idunno.connectors.registry import connector_of, scheme_of
 from idunno.coordinator.state_machine.schema.records import Block
+from idunno.plugins.connectors.registry import connector_of, scheme_of
 
 _NAME: Final = re.compile(r"\d{8}T\d{6}Z-(?P<cluster>[0-9a-f]{8})-(?P<index>\d{1,20})-[0-9a-f]{6}\.backup")
 _NAMED: Final = re.compile(rf"(?s)(?P<top>.*/)snapshots/(?P<name>{_NAME.pattern})")
@@ -110,7 +110,7 @@ async def open_archive(where: str | os.PathLike[str]) -> Archive:
     if connector is None or connector.name != "s3":
         raise InvalidArgument(f"backups cannot be kept at {scheme}://: name s3://BUCKET/PREFIX or a folder")
     connector.load()  # names the extra if it is missing
-    from idunno.connectors.s3.client.backups import open_objects
+    from idunno.plugins.connectors.s3.client.backups import open_objects
 
     return Archive(await asyncio.to_thread(open_objects, os.fspath(where)))
 

@@ -26,9 +26,9 @@ from idunno.base.tasks import in_thread
 from idunno.client.connection.base import TRANSFER_S, Base, Deadline
 from idunno.client.files.local_files import replacing
 from idunno.client.files.transfer import Progress
-from idunno.connectors.registry import scheme_of
 from idunno.coordinator.api import TAKE_BACKUP, BackupTaken, TakeBackup
 from idunno.coordinator.state_machine.schema.records import Block
+from idunno.plugins.connectors.registry import scheme_of
 from idunno.wire.calls import Item, Stream
 
 if TYPE_CHECKING:

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from idunno.base.errors import InvalidArgument
-from idunno.connectors.registry import connector_of
 from idunno.models.hosted.web import WEB
+from idunno.plugins.connectors.registry import connector_of
 
 if TYPE_CHECKING:
     import tempfile

@@ -12,7 +12,7 @@ from typing import IO, TYPE_CHECKING, Protocol, cast
 
 from idunno.base.errors import DeadlineExceeded, InvalidArgument
 from idunno.client.tables.formats import JSON_LINES, format_of
-from idunno.connectors.registry import connector_of, scheme_of, without_secrets
+from idunno.plugins.connectors.registry import connector_of, scheme_of, without_secrets
 
 if TYPE_CHECKING:
     from tempfile import TemporaryDirectory

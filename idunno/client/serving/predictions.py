@@ -34,7 +34,6 @@ from idunno.client.serving.pieces import kind_of_piece, may_split, row_count, ro
 from idunno.client.serving.python_input import index_of, open_path, open_value
 from idunno.client.serving.signatures import stored_signature
 from idunno.client.tables.formats import new_table
-from idunno.connectors.registry import scheme_of, without_secrets
 from idunno.features.tracing.core.propagation import from_environment
 from idunno.formats.detection import kind_of_name
 from idunno.models import options
@@ -42,6 +41,7 @@ from idunno.models.openai import CHAT
 from idunno.models.options import Options
 from idunno.models.results import column_labels
 from idunno.models.signature import Signature, takes_files, takes_text
+from idunno.plugins.connectors.registry import scheme_of, without_secrets
 from idunno.scheduler.api.applications import ListApplications
 from idunno.scheduler.api.calls import (
     CHUNK_NOTE,

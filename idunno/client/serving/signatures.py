@@ -15,7 +15,6 @@ from idunno.base.errors import Incompatible, InvalidArgument, NotFound
 from idunno.base.structs import AsDataclass
 from idunno.client.connection.base import Base, Deadline, new_request
 from idunno.client.files.files import read_file
-from idunno.connectors.registry import scheme_of
 from idunno.features.drift.api import QUALITY, SET_REFERENCE, Drift, PutReference
 from idunno.features.execution.api import MODEL_PARTS, ModelParts
 from idunno.features.footprints.api import FOOTPRINTS, AskFootprints, Footprint
@@ -36,6 +35,7 @@ from idunno.models.signature import (
     takes_files,
     takes_raw,
 )
+from idunno.plugins.connectors.registry import scheme_of
 from idunno.scheduler.api.applications import ByVersion
 from idunno.scheduler.api.calls import (
     GET_MODEL,

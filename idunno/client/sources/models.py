@@ -25,11 +25,11 @@ from idunno.client.sources.provenance import (
     fingerprint_of_identity,
     fingerprints_of_version,
 )
-from idunno.connectors.registry import connector_of, without_secrets
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.repositories import Choices
 from idunno.planner.builds.places import archive_in, is_image
 from idunno.planner.runs.options import ProjectOptions
+from idunno.plugins.connectors.registry import connector_of, without_secrets
 
 _STORED: Final = re.compile(r"(?:sdfs:|idunno://)/*(.*)", re.DOTALL)
 _SCHEME: Final = re.compile(r"[A-Za-z][A-Za-z0-9+_-]+:/{0,2}")

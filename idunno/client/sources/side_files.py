@@ -11,11 +11,11 @@ from typing import Final
 from idunno.base.errors import InvalidArgument
 from idunno.models import configs, model_toml
 from idunno.models.kinds.files import REQUIREMENTS
-from idunno.runtimes.mlflow import find as mlflow
-from idunno.runtimes.mlserver import find as mlserver
-from idunno.runtimes.onnx import find as onnx
+from idunno.plugins.runtimes.mlflow import find as mlflow
+from idunno.plugins.runtimes.mlserver import find as mlserver
+from idunno.plugins.runtimes.onnx import find as onnx
+from idunno.plugins.runtimes.tensorflow import find as tensorflow
 from idunno.runtimes.python import find as python
-from idunno.runtimes.tensorflow import find as tensorflow
 
 OF_A_FOLDER: Final = (mlflow.DESCRIPTION, mlserver.SETTINGS, tensorflow.GRAPH)
 """Files that stand for the folder that they are in."""

@@ -13,12 +13,12 @@ from idunno.base.errors import DeadlineExceeded, InvalidArgument
 from idunno.base.times import age_ms, age_text
 from idunno.client import compat
 from idunno.client.connection.base import POLL_MARGIN_S, POLL_PAUSE_S, Base, Deadline, log, new_request
-from idunno.connectors.registry import scheme_of, without_secrets
 from idunno.features.datasets.api import START_DATASET, StartDataset
 from idunno.features.tracing.client import join_trace
 from idunno.jobs.datasets.spec import DatasetSpec, newest_option
 from idunno.jobs.urls import canonical, is_dataset_output
 from idunno.models import options
+from idunno.plugins.connectors.registry import scheme_of, without_secrets
 from idunno.scheduler.api.calls import GET_JOB, GetJob, JobInfo
 
 FOLDERS: Final = "sdfs:FOLDER/, s3://BUCKET/FOLDER/ or file:///FOLDER/"

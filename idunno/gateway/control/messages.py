@@ -18,9 +18,9 @@ from idunno.gateway.inference.core.health import FailingVersion
 from idunno.gateway.inference.core.history import KEPT_MAX, PastRequest
 from idunno.gateway.inference.core.request import ModelRoute
 from idunno.gateway.inference.core.stats import Counts
-from idunno.gateway.protocols.registry import MLFLOW
 from idunno.ipc.inference import Cost
 from idunno.models.hosted.domain import Domain
+from idunno.plugins.protocols.registry import MLFLOW
 from idunno.scheduler.api.applications import Application, ApplicationStats
 from idunno.scheduler.api.calls import Prediction, Streaming
 from idunno.scheduler.core.common.messages import Demand

@@ -26,7 +26,7 @@ from idunno.models.requirements import (
 )
 from idunno.models.requirements.lines import name_of
 
-READERS: Final = "idunno.runtimes.releases"
+READERS: Final = "idunno.plugins.runtimes.releases"
 """The module that knows the libraries' formats. Like the kinds, it is imported by its name."""
 
 

@@ -13,9 +13,9 @@ from typing import Final
 
 from idunno.base.errors import Conflict, InvalidArgument
 from idunno.base.installing.python import extra_command
-from idunno.gateway.protocols.registry import GRPC, has_grpc
 from idunno.node.directory.config import HttpAddress, NodeConfig, http_addresses, parse_address
 from idunno.node.system.bind_host import bind_host
+from idunno.plugins.protocols.registry import GRPC, has_grpc
 
 HOST: Final = "127.0.0.1"
 FIRST_PORT: Final = 8000

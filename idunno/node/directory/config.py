@@ -18,11 +18,11 @@ from idunno.base.toml_writer import toml_value
 from idunno.features.gpus.core.settings import GpuSettings, parse_settings
 from idunno.gateway.http.cors import parse_origins
 from idunno.gateway.http.proxies import TrustedProxies
-from idunno.gateway.protocols.registry import GRPC, MLFLOW, WEB_APP, check_protocol
 from idunno.models.hosted.needs import CONTAINERS_FOR, checked_labels
 from idunno.models.hosted.sizes import size_in
 from idunno.models.hosted.stopping import VOLUME_STOP_TIMEOUT_S, WORK_S
 from idunno.node.system.disk import replace_file
+from idunno.plugins.protocols.registry import GRPC, MLFLOW, WEB_APP, check_protocol
 
 HTTP_ADDRESSES_MAX: Final = 64
 """Their sockets go to the gateway in one packet (ipc/packets.py)."""

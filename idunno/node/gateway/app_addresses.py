@@ -11,9 +11,9 @@ from idunno.coordinator.api import Attention
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.gateway.control.messages import Address, AppHost, DomainNames
 from idunno.gateway.inference.core.request import ModelRoute
-from idunno.gateway.protocols.registry import WEB_APP
 from idunno.gateway.protocols.web.core.public import why_no_app, why_not_public
 from idunno.models.hosted.config import normal_host
+from idunno.plugins.protocols.registry import WEB_APP
 
 
 def assigned_hosts(machine: ClusterStateMachine) -> dict[str, AppHost]:

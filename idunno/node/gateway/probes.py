@@ -11,7 +11,7 @@ from typing import Final
 
 from idunno.base.os_errors import reason
 from idunno.gateway.control.messages import Address
-from idunno.gateway.protocols.registry import GRPC
+from idunno.plugins.protocols.registry import GRPC
 
 TIMEOUT_S: Final = 7.0
 """The first gateway may have to start for it. A step of the check has 10 s."""

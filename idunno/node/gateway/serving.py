@@ -24,7 +24,6 @@ from idunno.features.secrets.service.key_ring import KeyRing
 from idunno.gateway.control.messages import Address, Listen, Readiness
 from idunno.gateway.http.cors import parse_origins
 from idunno.gateway.http.tls import http_context
-from idunno.gateway.protocols.registry import GRPC, WEB_APP, has_grpc
 from idunno.node.directory.config import NodeConfig, http_addresses, parse_address
 from idunno.node.directory.keyless import keyless_problem
 from idunno.node.domain.listeners import DomainListeners
@@ -44,6 +43,7 @@ from idunno.node.gateway.supervisor import GatewaySupervisor
 from idunno.node.gateway.user_calls import UserCalls
 from idunno.node.gateway.wakes import Wakes
 from idunno.node.system.context import NodeContext
+from idunno.plugins.protocols.registry import GRPC, WEB_APP, has_grpc
 from idunno.sdfs.client.file_client import FileClient
 from idunno.worker.agent import Agent
 

@@ -15,7 +15,7 @@ from idunno.runner.interface.web import WebApp
 
 
 class Restore(Protocol):
-    """Gives a model its columns as they were in training (runtimes/tabular/)."""
+    """Gives a model its columns as they were in training (plugins/runtimes/tabular/)."""
 
     @property
     def training(self) -> Training: ...

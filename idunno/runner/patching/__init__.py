@@ -1,1 +1,1 @@
-"""Hooks into the libraries of a model's own process, for runtimes/in_place."""
+"""Hooks into the libraries of a model's own process, for plugins/runtimes/in_place."""

@@ -17,9 +17,9 @@ import pytest
 import idunno
 from idunno.base.errors import IdunnoError, PermissionDenied
 from idunno.gateway.control.messages import Address
-from idunno.gateway.protocols.hydro.routes import id_of
-from idunno.gateway.protocols.registry import PROTOCOLS
 from idunno.gateway.server import HttpServer
+from idunno.plugins.protocols.hydro.routes import id_of
+from idunno.plugins.protocols.registry import PROTOCOLS
 from tests.cluster.harness import Cluster, CommandFailed, free_ports, until
 from tests.cluster.users import log_in
 from tests.support.fake_models import FakeNode, FakePredictions

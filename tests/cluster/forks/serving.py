@@ -31,7 +31,7 @@ PRELOADED = {
     ),
     "child": (
         *("uvloop", "idunno.gateway.process", "idunno.features.locations.main", "idunno.runner.main"),
-        *("onnxruntime", "idunno.runtimes.onnx.load", "idunno.runner.web.server"),
+        *("onnxruntime", "idunno.plugins.runtimes.onnx.load", "idunno.runner.web.server"),
         *("pandas", "pyarrow.csv", "pyarrow.parquet", "pyarrow.compute", "pyarrow.pandas_compat"),
         *("idunno.runner.datasets.inspection", "idunno.runner.datasets.sampling", "idunno.runner.datasets.splits"),
         "tests.cluster.forks.constants",

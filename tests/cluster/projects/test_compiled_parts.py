@@ -5,7 +5,7 @@ import pickle
 import numpy as np
 import pytest
 
-from idunno.runtimes.in_place.accelerator import RELOADED
+from idunno.plugins.runtimes.in_place.accelerator import RELOADED
 from tests.cluster.harness import Cluster, until
 from tests.cluster.serving.support import post
 from tests.support.python_models import write

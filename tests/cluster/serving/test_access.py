@@ -16,10 +16,10 @@ import pytest
 from idunno.features.doctor.core.findings import Facts, of_machines
 from idunno.gateway.control.messages import Address
 from idunno.gateway.inference.core.breaker import FAILURES
-from idunno.gateway.protocols.hydro.routes import id_of
-from idunno.gateway.protocols.registry import has_grpc
 from idunno.node.directory.config import HTTP_ADDRESSES_MAX
 from idunno.node.gateway import probes
+from idunno.plugins.protocols.hydro.routes import id_of
+from idunno.plugins.protocols.registry import has_grpc
 from tests.cluster.harness import Cluster, CommandFailed, free_ports, listens, until
 from tests.cluster.serving.support import children
 
@@ -90,7 +90,7 @@ def grpc(cluster, method, **fields):
     """The status of a call."""
     from h2.connection import H2Connection
 
-    from idunno.gateway.protocols.grpc.messages import MESSAGES
+    from idunno.plugins.protocols.grpc.messages import MESSAGES
 
     client, message = H2Connection(), MESSAGES["Infer"](**fields).SerializeToString()
     client.initiate_connection()

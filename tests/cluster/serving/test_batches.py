@@ -20,7 +20,7 @@ IDS = ["", 'a "quoted"\\\n id', "=1+1", "日本語\u2028\x85", *(f"r{n}" for n i
 def cluster(tmp_path_factory):
     with Cluster(2) as cluster:
         cluster.http = [member["http"] for member in cluster.members()]
-        with patch("idunno.runtimes.encoder.find.REQUIREMENTS", ()):  # the nodes have its engine
+        with patch("idunno.plugins.runtimes.encoder.find.REQUIREMENTS", ()):  # the nodes have its engine
             cluster.look("deploy", "tiny", str(embedding_model(tmp_path_factory.mktemp("tiny"))), "--workers", "1")
         yield cluster
 

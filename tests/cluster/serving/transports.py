@@ -17,7 +17,7 @@ import h2.events
 
 import idunno
 from idunno.base.errors import from_code
-from idunno.gateway.protocols.grpc.messages import INFERENCE, MESSAGES
+from idunno.plugins.protocols.grpc.messages import INFERENCE, MESSAGES
 
 GRPC_CODES = {"3": "invalid-argument", "5": "not-found", "13": "model-failed", "14": "not-ready"}
 

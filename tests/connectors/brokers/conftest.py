@@ -4,8 +4,8 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from idunno.connectors.kafka.client import connection
-from idunno.connectors.registry import connector_of
+from idunno.plugins.connectors.kafka.client import connection
+from idunno.plugins.connectors.registry import connector_of
 from tests.connectors.brokers.support import Redis, persist, spec
 from tests.connectors.mock_kafka import MockKafka
 

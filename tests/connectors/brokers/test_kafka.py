@@ -9,9 +9,9 @@ import pytest
 from confluent_kafka import KafkaError, TopicPartition
 
 from idunno.base.errors import Conflict, InvalidArgument, Unavailable
-from idunno.connectors.kafka import client
-from idunno.connectors.kafka.client import connection, reader
 from idunno.features.streams.core.brokers import Message
+from idunno.plugins.connectors.kafka import client
+from idunno.plugins.connectors.kafka.client import connection, reader
 from tests.connectors.brokers.support import PASSWORD, make_certificate, persist, proxy, spec, take, values
 from tests.connectors.mock_kafka import FETCH, OFFSET_COMMIT, PRODUCE, MockKafka
 

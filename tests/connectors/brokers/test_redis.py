@@ -4,10 +4,10 @@ from contextlib import contextmanager
 import pytest
 
 from idunno.base.errors import Conflict, InvalidArgument, Unavailable
-from idunno.connectors.redis import client
-from idunno.connectors.redis.client import reader
-from idunno.connectors.redis.client.entries import message_of
 from idunno.features.streams.core.brokers import Message
+from idunno.plugins.connectors.redis import client
+from idunno.plugins.connectors.redis.client import reader
+from idunno.plugins.connectors.redis.client.entries import message_of
 from tests.cluster.harness import free_ports
 from tests.connectors.brokers.support import PASSWORD, Redis, make_certificate, proxy, spec, take, values
 

@@ -9,9 +9,9 @@ import pytest
 
 from idunno.base.errors import Conflict, DeadlineExceeded, InvalidArgument, ModelFailed, TooLarge
 from idunno.client.jobs.connectors import Target
-from idunno.connectors.postgres.core.columns import SOURCE_TYPE
 from idunno.inputs.tables.kept import of_text
 from idunno.models.results import Block
+from idunno.plugins.connectors.postgres.core.columns import SOURCE_TYPE
 from tests.connectors.postgres.support import block, read, write
 
 pytestmark = pytest.mark.slow

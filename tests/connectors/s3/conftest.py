@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from idunno.connectors.s3.client import backups, buckets, outputs
+from idunno.plugins.connectors.s3.client import backups, buckets, outputs
 from tests.connectors import seaweed
 from tests.connectors.s3.mock_aws import TABLE, MockAws
 

@@ -14,7 +14,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from idunno.client.jobs.connectors import Source
-from idunno.connectors.s3.client import open_input
+from idunno.plugins.connectors.s3.client import open_input
 
 TABLE = b"x\n1\n"
 LARGE = random.Random(0).randbytes(3000)

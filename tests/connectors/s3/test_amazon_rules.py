@@ -17,7 +17,7 @@ from botocore.utils import ContainerMetadataFetcher
 
 from idunno.base.errors import InvalidArgument, PermissionDenied, Unavailable
 from idunno.client.jobs.connectors import Source, target_of
-from idunno.connectors.s3.client import backups, buckets, fetch_model, outputs, temporary_credentials
+from idunno.plugins.connectors.s3.client import backups, buckets, fetch_model, outputs, temporary_credentials
 from tests.connectors.brokers.support import make_certificate
 from tests.connectors.s3.mock_aws import LARGE, TABLE, MockAws, read
 

@@ -8,11 +8,11 @@ import hashlib
 import pytest
 
 from idunno.base.errors import Conflict, PermissionDenied
-from idunno.connectors.s3.client import buckets
 from idunno.features.doctor.core.locations import of_locations
 from idunno.features.locations.api import CHECK_LOCATIONS
 from idunno.features.locations.main import objects
 from idunno.jobs.store import ABSENT, lacks_conditions
+from idunno.plugins.connectors.s3.client import buckets
 from idunno.wire.calls import Empty
 from tests.connectors.s3.conditional_server import LACKING, MANNERS, Conditions, tag
 from tests.connectors.s3.mock_aws import Handler, error

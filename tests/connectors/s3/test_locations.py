@@ -11,10 +11,10 @@ from contextlib import closing
 import pytest
 
 from idunno.base.errors import Conflict
-from idunno.connectors.s3.client import buckets
 from idunno.features.locations.main.objects import ObjectStore
 from idunno.features.locations.service import transfers
 from idunno.jobs.store import ABSENT
+from idunno.plugins.connectors.s3.client import buckets
 from tests.connectors.s3.mock_aws import Handler, MockAws, error
 from tests.connectors.s3.proxy import Proxy
 from tests.integration.features.locations.support import check_contract, running

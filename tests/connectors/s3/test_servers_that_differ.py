@@ -8,9 +8,9 @@ from itertools import count
 import pytest
 
 from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied, Unavailable
-from idunno.connectors.s3.client import backups, buckets, fetch_model, outputs
 from idunno.features.locations.main.objects import ObjectStore
 from idunno.jobs.store import ABSENT
+from idunno.plugins.connectors.s3.client import backups, buckets, fetch_model, outputs
 from tests.connectors import seaweed
 from tests.connectors.s3.mock_aws import LARGE, TABLE, Handler, error, read
 from tests.integration.features.locations.support import running

@@ -16,10 +16,10 @@ from idunno.base.errors import Conflict, InvalidArgument, NotFound, NotReady, Pe
 from idunno.client.jobs.connectors import Source, source_of, target_of
 from idunno.client.sources.models import fetched
 from idunno.client.sources.provenance import Resolved
-from idunno.connectors import registry
-from idunno.connectors.s3.client import buckets, downloads, open_input, outputs
 from idunno.models.kinds.repositories import Choices
 from idunno.planner.runs.options import ProjectOptions
+from idunno.plugins.connectors import registry
+from idunno.plugins.connectors.s3.client import buckets, downloads, open_input, outputs
 from tests.connectors import seaweed
 
 pytestmark = pytest.mark.slow

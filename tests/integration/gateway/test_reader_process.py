@@ -11,8 +11,8 @@ import pytest
 
 from idunno.base.errors import InvalidArgument
 from idunno.gateway.inference.core.request import ModelRoute
-from idunno.gateway.protocols.oip.core import requests as oip
 from idunno.gateway.reader_process import ReaderProcess
+from idunno.plugins.protocols.oip.core import requests as oip
 from tests.support.fake_gateway import World
 from tests.support.fake_models import DIGITS, WORDS
 from tests.support.worker import until

@@ -7,7 +7,7 @@ import torch
 import transformers
 from huggingface_hub import snapshot_download
 
-from idunno.runtimes.encoder.transformer import BERTS, WORD_PIECES
+from idunno.plugins.runtimes.encoder.transformer import BERTS, WORD_PIECES
 from tests.models.conftest import CLOSE
 from tests.models.encoders import cases
 from tests.support.python_models import serve  # noqa: F401

@@ -16,7 +16,7 @@ import transformers
 from huggingface_hub import snapshot_download
 
 import idunno
-from idunno.runtimes.encoder.settings import ANSWERS
+from idunno.plugins.runtimes.encoder.settings import ANSWERS
 from tests.models.conftest import CLOSE, furthest
 from tests.models.reader import shell
 from tests.support.python_models import serve  # noqa: F401

@@ -15,9 +15,9 @@ from sentence_transformers.sentence_transformer import modules
 
 from idunno.models.kinds.repositories import Repository
 from idunno.models.openai import finish
-from idunno.runtimes.encoder import transformer
-from idunno.runtimes.encoder.settings import CLASSIFICATION, EMBEDDINGS, ENTITIES, RANKING, ZERO_SHOT, read
-from idunno.runtimes.encoder.tokens import TextTokenizer
+from idunno.plugins.runtimes.encoder import transformer
+from idunno.plugins.runtimes.encoder.settings import CLASSIFICATION, EMBEDDINGS, ENTITIES, RANKING, ZERO_SHOT, read
+from idunno.plugins.runtimes.encoder.tokens import TextTokenizer
 from tests.models.conftest import CLOSE
 from tests.models.encoders import cases
 from tests.support.python_models import serve  # noqa: F401

@@ -16,7 +16,7 @@ from PIL import Image
 from idunno.base.errors import ModelFailed
 from idunno.models.kinds.files import files_in
 from idunno.models.kinds.repositories import Choices, Repository
-from idunno.runtimes.export import image_plans, plans
+from idunno.plugins.runtimes.export import image_plans, plans
 from tests.models.conftest import CLOSE, furthest
 from tests.support.python_models import Served, convert
 
@@ -24,7 +24,7 @@ torch = pytest.importorskip("torch")
 transformers = pytest.importorskip("transformers")
 tokenizers = pytest.importorskip("tokenizers")
 if find_spec("torchvision"):
-    import_module("idunno.runtimes.export.images").import_torchvision()
+    import_module("idunno.plugins.runtimes.export.images").import_torchvision()
 
 CLASSES = {
     "hidden": transformers.AutoModel,
@@ -161,7 +161,7 @@ def test_a_head_without_weights_is_refused(tmp_path):
     ],
 )
 def test_a_graph_that_is_right_only_as_it_was_traced_is_refused(mistake, told, tmp_path, monkeypatch):
-    monkeypatch.setattr("idunno.runtimes.export.text._first_output", mistake)
+    monkeypatch.setattr("idunno.plugins.runtimes.export.text._first_output", mistake)
     text_model(folder := tmp_path / "model", "albert", "hidden")
     with pytest.raises(ModelFailed, match=told):
         export_text(folder, "hidden")

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from huggingface_hub import snapshot_download
 
-from idunno.runtimes.encoder.settings import EMBEDDINGS, ZERO_SHOT
+from idunno.plugins.runtimes.encoder.settings import EMBEDDINGS, ZERO_SHOT
 from tests.models.conftest import CLOSE
 from tests.models.encoders import cases
 from tests.models.samples import from_hub

@@ -13,7 +13,7 @@ from PIL import ExifTags, Image
 from transformers.image_utils import load_image
 
 import idunno
-from idunno.runtimes.export.image_plans import EMBEDDING_TASK
+from idunno.plugins.runtimes.export.image_plans import EMBEDDING_TASK
 from tests.models.conftest import furthest
 from tests.models.encoders.cases import TEXTS
 from tests.models.reader import shell

@@ -12,8 +12,8 @@ import transformers
 from huggingface_hub import snapshot_download
 
 import idunno
-from idunno.runtimes.export.image_plans import IMAGE_TASK
-from idunno.runtimes.export.images import import_torchvision
+from idunno.plugins.runtimes.export.image_plans import IMAGE_TASK
+from idunno.plugins.runtimes.export.images import import_torchvision
 from tests.models.conftest import CLOSE, furthest
 from tests.models.samples import from_hub, photos
 from tests.support.python_models import serve  # noqa: F401

@@ -11,7 +11,7 @@ from sentence_transformers import SentenceTransformer
 
 import idunno
 from idunno.features.gpus.runner.sessions import MAIN_WORK
-from idunno.runtimes.export import image_plans
+from idunno.plugins.runtimes.export import image_plans
 from tests.cluster.harness import Cluster
 from tests.models.samples import photos
 from tests.support.samples.gpus import SOFTWARE, software_device

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from idunno.runtimes.sparkml import patterns
+from idunno.plugins.runtimes.sparkml import patterns
 from tests.models.reader import answers, blocks, shell
 from tests.models.samples import passengers
 from tests.models.sparkml import pipelines

@@ -15,7 +15,6 @@ from typing import Any, Final
 import pyarrow as pa
 
 from idunno.base.errors import InvalidArgument, TooLarge
-from idunno.connectors.registry import scheme_of
 from idunno.features.notebook.client.gate import Encode
 from idunno.formats.detection import kind_of_name
 from idunno.inputs.common import decompression
@@ -35,6 +34,7 @@ from idunno.models.kinds import FoundModel
 from idunno.models.options import Options
 from idunno.models.plans import Plan
 from idunno.models.signature import JSON, Signature, TensorSpec
+from idunno.plugins.connectors.registry import scheme_of
 
 ROWS_MAX: Final = 100_000
 CELLS_MAX: Final = 10_000_000

@@ -16,10 +16,10 @@ from obstore import exceptions
 from obstore.store import S3Store
 
 from idunno.base.errors import Conflict
-from idunno.connectors.s3.client.buckets import Bucket
-from idunno.connectors.s3.client.failures import Failure
 from idunno.features.locations.main.copying import BUFFER_BYTES
 from idunno.jobs.store import ABSENT, Entry, written_meanwhile
+from idunno.plugins.connectors.s3.client.buckets import Bucket
+from idunno.plugins.connectors.s3.client.failures import Failure
 
 REFUSALS: Final = 2
 """So many responses 501 show that a server lacks a condition. A single one may be a proxy's."""

@@ -23,13 +23,13 @@ from obstore.store import S3Store
 from idunno.base import descriptors
 from idunno.base.errors import Conflict, InvalidArgument, NotFound, Unavailable
 from idunno.base.tasks import begin, for_each, in_thread
-from idunno.connectors.s3.client.buckets import READ_S, REQUEST_S, Bucket
-from idunno.connectors.s3.client.settings import Settings, find_settings
 from idunno.features.locations.core.messages import PAGE_FILES, SAMPLE_FILES
 from idunno.features.locations.main.conditional import REFUSALS, Put, refuses_second_create, version_of
 from idunno.features.locations.main.copying import BUFFER_BYTES, copy_range, local_file, new_staged_name
 from idunno.jobs.store import ABSENT, Copy, Entry, check_read, digest_of, written_meanwhile
 from idunno.jobs.urls import S3
+from idunno.plugins.connectors.s3.client.buckets import READ_S, REQUEST_S, Bucket
+from idunno.plugins.connectors.s3.client.settings import Settings, find_settings
 
 RANGE_BYTES: Final = 8 * 1024 * 1024
 DIGEST_RANGE_BYTES: Final = 64 * 1024 * 1024

@@ -13,13 +13,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from idunno.base.errors import Cancelled, IdunnoError, InternalError
-from idunno.connectors.registry import CONNECTORS
 from idunno.features.locations.core import messages
 from idunno.features.locations.core.messages import REQUESTS_MAX, Operation, Request, Response
 from idunno.features.locations.main.copying import os_error
 from idunno.features.locations.main.folders import THREADS_PER_REQUEST, SharedFolder
 from idunno.jobs.store import check_count
 from idunno.jobs.urls import FILE
+from idunno.plugins.connectors.registry import CONNECTORS
 
 if TYPE_CHECKING:
     from idunno.features.locations.main.objects import ObjectStore

@@ -21,9 +21,9 @@ from idunno.features.notebook.client.levels import with_levels
 from idunno.features.notebook.client.packages import Packages
 from idunno.models import model_toml, objects, requirements
 from idunno.models.kinds import FoundModel, find_model
+from idunno.plugins.runtimes.tabular.boosters import LightGBM, as_in_lightgbm
+from idunno.plugins.runtimes.tabular.walk import Walk, steps_of
 from idunno.runtimes.common.tables import class_of, lists_targets, methods_of
-from idunno.runtimes.tabular.boosters import LightGBM, as_in_lightgbm
-from idunno.runtimes.tabular.walk import Walk, steps_of
 
 LIBRARIES: Final = frozenset(("sklearn", "xgboost", "lightgbm", "catboost"))
 PIECE_ROWS: Final = 1_000

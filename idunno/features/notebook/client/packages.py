@@ -13,7 +13,7 @@ from typing import Final
 from idunno.models.kinds.releases import numbers_of
 from idunno.models.requirements import OWN_PACKAGES
 from idunno.models.requirements.lines import name_of, pinned, without_gpu
-from idunno.runtimes.boosters.find import XGBOOST_RECENT
+from idunno.plugins.runtimes.boosters.find import XGBOOST_RECENT
 
 _ALWAYS: Final = {"numpy": "numpy", "scipy": "scipy", "pandas": "pandas", "joblib": "joblib", "sklearn": "scikit-learn"}
 """The loader needs these, or the libraries compute with them."""

@@ -25,12 +25,12 @@ from msgspec.structs import replace
 
 from idunno.base.errors import IdunnoError, InvalidArgument, Unavailable
 from idunno.client.api import Cluster, connect_async
-from idunno.connectors.registry import connector_of
 from idunno.features.streams.api import PREDICT_EACH, Assignment, Input, Outcome, PredictEach, Progress
 from idunno.features.streams.core.addresses import parse
 from idunno.features.streams.core.brokers import Broker
 from idunno.features.streams.main.pump import Pump
 from idunno.models.timeouts import TIMEOUT_MAX_S
+from idunno.plugins.connectors.registry import connector_of
 from idunno.wire.calls import receive_all, send_all
 
 REPORT_S: Final = 0.5

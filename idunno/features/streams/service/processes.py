@@ -13,9 +13,9 @@ from typing import Protocol
 import msgspec
 
 from idunno.base.tasks import RUN_MODULE, kill_process, start_process
-from idunno.connectors.registry import CONNECTORS
 from idunno.features.streams.api import Assignment, Progress
 from idunno.ipc.spawn import ending
+from idunno.plugins.connectors.registry import CONNECTORS
 
 
 class Process(Protocol):

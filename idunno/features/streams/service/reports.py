@@ -8,11 +8,11 @@ from typing import Final
 import msgspec
 
 from idunno.base.ids import NodeId
-from idunno.connectors.registry import CONNECTORS
 from idunno.coordinator.state_machine.schema.records import NodeRecord
 from idunno.features.streams.api import ByName, Progress, StreamInfo, StreamSpec
 from idunno.features.streams.core.specs import connectors_of
 from idunno.features.streams.service.records import Stream
+from idunno.plugins.connectors.registry import CONNECTORS
 from idunno.wire.calls import Empty, Method, Peers, Role
 from idunno.wire.fan_out import ask_all
 

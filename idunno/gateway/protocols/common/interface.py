@@ -13,7 +13,7 @@ from idunno.base.errors import IdunnoError
 from idunno.gateway.access.clients import UserClients
 from idunno.gateway.http.router import HttpRoute
 from idunno.gateway.inference.service import InferenceService
-from idunno.gateway.protocols.registry import PROTOCOLS, check_protocol
+from idunno.plugins.protocols.registry import PROTOCOLS, check_protocol
 
 
 class HttpProtocol(Protocol):

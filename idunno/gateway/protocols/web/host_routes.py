@@ -27,13 +27,13 @@ from idunno.gateway.http.heads import NEVER_CACHED
 from idunno.gateway.http.request import APP_HOST, DOMAIN_HOST, NO_HOST, PUBLIC_HOST, TEXT, Handler, Request, Router
 from idunno.gateway.http.router import Action
 from idunno.gateway.inference.service import InferenceService
-from idunno.gateway.protocols.registry import WEB_APP
 from idunno.gateway.protocols.web.core.hosts import HostNames
 from idunno.gateway.protocols.web.core.public import why_no_app
 from idunno.gateway.protocols.web.exchange import UNAVAILABLE
 from idunno.gateway.protocols.web.routes import WebRouter
 from idunno.models.hosted.domain import CHALLENGE_PATH, PROBE_TOKEN
 from idunno.models.hosted.web import WEB
+from idunno.plugins.protocols.registry import WEB_APP
 
 CACHED_MAX: Final = 256
 """The values of Host whose router is kept."""

@@ -27,13 +27,13 @@ from idunno.gateway.http.router import FOR_PREDICT, Action, HttpRoute
 from idunno.gateway.inference.core.request import ModelRoute
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common.predictions import wait_for_signature
-from idunno.gateway.protocols.registry import WEB_APP
 from idunno.gateway.protocols.web.core.forwarding import with_true_url
 from idunno.gateway.protocols.web.core.headers import find_credential, for_app
 from idunno.gateway.protocols.web.core.public import why_not_public
 from idunno.gateway.protocols.web.exchange import UNAVAILABLE, AppHead, Exchange, has_container
 from idunno.gateway.protocols.web.tunnels import SocketExchange, UploadExchange
 from idunno.models.hosted.web import WEB, WebRequest
+from idunno.plugins.protocols.registry import WEB_APP
 from idunno.wire.calls import Role
 
 PREFIX: Final = b"/web/"

@@ -10,8 +10,8 @@ import pytest
 
 from idunno.base.errors import ModelFailed
 from idunno.features.gpus.runner.sessions import GpuSession
-from idunno.runtimes.onnx.files import map_file
-from idunno.runtimes.onnx.lookups import find_lookups
+from idunno.plugins.runtimes.onnx.files import map_file
+from idunno.plugins.runtimes.onnx.lookups import find_lookups
 from tests.support.samples.gpus import graph_file
 
 ONES = np.ones(2)

@@ -18,10 +18,10 @@ from idunno.gateway.access.core.keys import Key, Keys
 from idunno.gateway.control.messages import Address, AppHost
 from idunno.gateway.inference.core.web_calls import WebCall, WebResponse
 from idunno.gateway.inference.service import InferenceService
-from idunno.gateway.protocols.hydro.routes import ENDPOINT, PIPELINE, id_of
-from idunno.gateway.protocols.registry import GRPC, MLFLOW, PROTOCOLS, WEB_APP
 from idunno.gateway.protocols.web.core.hosts import HostNames
 from idunno.gateway.server import HttpServer
+from idunno.plugins.protocols.hydro.routes import ENDPOINT, PIPELINE, id_of
+from idunno.plugins.protocols.registry import GRPC, MLFLOW, PROTOCOLS, WEB_APP
 from idunno.scheduler.api.applications import Application, Stage, Variant
 from idunno.wire.calls import Actor, Role
 from idunno.wire.http_keys import ACTIONS, PREFIX, hash_key

@@ -11,9 +11,9 @@ import h2.connection
 import h2.events
 
 from idunno.gateway.control.messages import Address
-from idunno.gateway.protocols.grpc.connection import GrpcConnection
-from idunno.gateway.protocols.grpc.messages import MESSAGES
 from idunno.gateway.server import HttpServer
+from idunno.plugins.protocols.grpc.connection import GrpcConnection
+from idunno.plugins.protocols.grpc.messages import MESSAGES
 from tests.support.fake_models import FakePredictions
 from tests.unit.gateway.transport import Transport
 

@@ -10,11 +10,11 @@ import msgspec
 
 from idunno.gateway.channels.channel import _split_response, finish
 from idunno.gateway.inference.core.request import RoundTrip
-from idunno.gateway.protocols.chat_apis.errors import refusal
 from idunno.gateway.protocols.openai import errors
 from idunno.models import openai
 from idunno.models.openai import WAIT, Reply
 from idunno.models.signature import Signature
+from idunno.plugins.protocols.chat_apis.errors import refusal
 from idunno.runner.calls import CallServer
 from idunno.runner.interface import calls
 from tests.support.fake_gateway import World

@@ -3,7 +3,7 @@ import json
 import pytest
 
 from idunno.base.errors import InvalidArgument
-from idunno.gateway.protocols.oip.core.load_files import load_files
+from idunno.plugins.protocols.oip.core.load_files import load_files
 
 
 def files(parameters):

@@ -14,8 +14,8 @@ import numpy as np
 import pytest
 
 from idunno.models.signature import TensorSpec
-from idunno.runtimes.compiled.inputs import Inputs, Layout
-from idunno.runtimes.compiled.model import CompiledModel, steps_to_compile
+from idunno.plugins.runtimes.compiled.inputs import Inputs, Layout
+from idunno.plugins.runtimes.compiled.model import CompiledModel, steps_to_compile
 from idunno.runtimes.trees import kernel
 from tests.support.seeds import seeds
 from tests.unit.runtimes.trees.generated import around, assert_same_bits

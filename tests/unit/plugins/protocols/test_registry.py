@@ -1,0 +1,64 @@
+# An address that answers as another system: a made-up one, which lives in this file.
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+
+import pytest
+
+from idunno.base.errors import IdunnoError, InvalidArgument
+from idunno.gateway.control.messages import Address
+from idunno.gateway.http.request import Request
+from idunno.gateway.http.router import HttpRoute
+from idunno.gateway.inference.service import InferenceService
+from idunno.gateway.server import HttpServer
+from idunno.node.directory.config import http_addresses
+from idunno.plugins.protocols.registry import PROTOCOLS
+from idunno.wire.calls import Role
+from tests.support.fake_models import FakePredictions
+from tests.unit.gateway.transport import Client
+
+
+def routes(models: InferenceService, user_calls: object) -> Iterator[HttpRoute]:
+    def answer(text: bytes) -> object:
+        return lambda request: request.respond(text, kind=b"text/plain")
+
+    def failing(request: Request) -> None:
+        raise InvalidArgument("no such moon")
+
+    yield HttpRoute("GET", "/", answer(b"lunar"), Role.READER)  # type: ignore[arg-type]
+    yield HttpRoute("GET", "/metrics", answer(b"moons %d" % len(models.backend.routes)), Role.READER)  # type: ignore[arg-type]
+    yield HttpRoute("POST", "/land", failing, Role.READER)
+
+
+def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
+    return 418, json.dumps({"mayday": str(error)}).encode(), b"application/moon"
+
+
+@pytest.fixture(autouse=True)
+def lunar(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(PROTOCOLS, "lunar", __name__)
+
+
+def ask(server: HttpServer, method: str, path: str) -> tuple[int, str, bytes]:
+    client = Client(server._site)
+    client.send(f"{method} {path} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
+    ((status, headers, body),) = client.answers()
+    return status, headers["content-type"], body
+
+
+def test_routes_and_errors_are_that_systems() -> None:
+    server = HttpServer(FakePredictions(), address=Address("lunar"))
+    assert ask(server, "GET", "/") == (200, "text/plain", b"lunar")
+    assert ask(server, "GET", "/metrics") == (200, "text/plain", b"moons 7")
+    assert ask(server, "POST", "/land") == (418, "application/moon", b'{"mayday": "no such moon"}')
+    for path in ("/models", "/v2", "/openapi.json"):
+        status, kind, body = ask(server, "GET", path)
+        assert (status, kind, b"mayday" in body) == (418, "application/moon", True)
+    assert b"moons" not in ask(HttpServer(FakePredictions()), "GET", "/metrics")[2]
+
+
+def test_only_known_systems_can_be_named() -> None:
+    assert http_addresses("127.0.0.1:80, lunar@127.0.0.1:81+")[1][:4] == ("127.0.0.1", 81, True, "lunar")
+    with pytest.raises(InvalidArgument, match=r"unknown protocol 'solar'; supported: .*lunar"):
+        http_addresses("solar@127.0.0.1:81")
