@@ -29,8 +29,8 @@ from idunno.inputs.common.record_file import RecordFile
 from idunno.inputs.common.rows import NoRows, Origin, Reader, base_of
 from idunno.inputs.common.values import as_read
 from idunno.inputs.images.archives import OneImage, TarArchive, ZipArchive, only_table, open_zip
-from idunno.inputs.legacy import readers
 from idunno.inputs.media import MediaColumn, for_cells
+from idunno.inputs.stored_jobs import readers
 from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.constants import Constant, inserted, set_apart
 from idunno.inputs.tables.delimited import Delimited
@@ -55,7 +55,7 @@ from idunno.models.signature import (
     takes_media,
 )
 
-_LEGACY_READERS: Final[dict[str, Callable[[str], Reader]]] = {
+_STORED_JOB_READERS: Final[dict[str, Callable[[str], Reader]]] = {
     "image": OneImage,
     "zip": ZipArchive,
     "tar": TarArchive,
@@ -64,7 +64,7 @@ _LEGACY_READERS: Final[dict[str, Callable[[str], Reader]]] = {
     "jsonl": readers.JsonLines,
     "csv": readers.Csv,
 }
-KINDS: Final = tuple(kind for kind in _LEGACY_READERS if kind != SHARD)
+KINDS: Final = tuple(kind for kind in _STORED_JOB_READERS if kind != SHARD)
 
 _UNSUPPORTED_COMPRESSION: Final = {
     b"BZh": "bzip2",
@@ -111,7 +111,7 @@ def open_source(
             if kind == results.KIND:
                 return BlockReader(Path(path).read_bytes(), signature, column_spec(signature, options))
             return open_by_content(path, kind, signature, column_spec(signature, options), plan or Plan())
-        make = _LEGACY_READERS.get(kind)
+        make = _STORED_JOB_READERS.get(kind)
         if make is None:
             raise InvalidArgument(f"unknown input kind {kind[:40]!r}: known are {', '.join(KINDS)}")
         return make(path)
@@ -198,7 +198,7 @@ def _open_reader(source: _Input) -> Reader:
 def _open_files(source: _Input) -> Reader:
     source.file.close()
     kind = source.kind if source.kind in ("zip", "tar", SHARD) else "image"
-    return _LEGACY_READERS[kind](_path_of(source))  # these skip no files
+    return _STORED_JOB_READERS[kind](_path_of(source))  # these skip no files
 
 
 def _open_recordings(source: _Input) -> Reader:

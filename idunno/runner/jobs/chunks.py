@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from idunno.base.text import one_line
 from idunno.inputs.common.rows import Bad, Chunk
-from idunno.inputs.legacy import feeds as legacy
+from idunno.inputs.stored_jobs import feeds as stored
 from idunno.inputs.tensors.feeds import SKIPPED, feeds
 from idunno.models.batching import Mode
 from idunno.runner.batching.joining import Part, join
@@ -17,8 +17,8 @@ def run_chunk(model: Model, chunk: Chunk, rules: str, context: CallContext) -> R
     """`rules`: the job's parsing rules; "" for the first release's. Raises what `Model.run`
     does."""
     signature = context.signature
-    groups, bad = (legacy.feeds if not rules and legacy.fits(signature) else feeds)(chunk, signature)
-    if not groups and not chunk.skipped and (fixed := legacy.as_fixed_batch(signature, len(bad))) is not None:
+    groups, bad = (stored.feeds if not rules and stored.fits(signature) else feeds)(chunk, signature)
+    if not groups and not chunk.skipped and (fixed := stored.as_fixed_batch(signature, len(bad))) is not None:
         results = run_chunk(model, chunk, rules, replace(context, signature=fixed, policy=fixed.batching))
         return replace(results, policy=context.policy)
     errors = {position: error if error is SKIPPED else Bad(one_line(error.error)) for position, error in bad.items()}

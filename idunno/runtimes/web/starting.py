@@ -15,10 +15,10 @@ from idunno.models.kinds.launch import GUNICORN, RUNSERVER, Launch, Start
 from idunno.models.kinds.run_files import RunFiles
 from idunno.runner.web import main_thread
 from idunno.runtimes.web import importing, prefixes
-from idunno.runtimes.web.compat import start_stored
 from idunno.runtimes.web.host import Host, is_asgi
 from idunno.runtimes.web.run_calls import RunCalls
 from idunno.runtimes.web.serving import Serving, new_loop
+from idunno.runtimes.web.stored_apps import start_stored
 from idunno.sandbox.child.after_import import Patches, after_import
 
 THREAD_CHECK_S: Final = 0.05

@@ -20,7 +20,7 @@ from idunno.formats.members import IMAGES
 from idunno.inputs.common.rows import Bad, Budget, EncodedImage
 from idunno.inputs.formats import KINDS, open_source
 from idunno.inputs.images import archives
-from idunno.inputs.legacy import readers
+from idunno.inputs.stored_jobs import readers
 from tests.support.seeds import examples
 from tests.support.worker import npy, png, zipped
 

@@ -14,7 +14,7 @@ from idunno.base.errors import ModelFailed
 from idunno.base.malloc import give_back_free_memory
 from idunno.inputs.common.rows import Bad, Chunk, EncodedImage
 from idunno.inputs.common.values import RowError
-from idunno.inputs.legacy.tensors import Input, layout, row
+from idunno.inputs.stored_jobs.tensors import Input, layout, row
 from idunno.plugins.runtimes.onnx.load import OnnxModel
 from idunno.plugins.runtimes.onnx.memory import free_unused
 from idunno.runner.batching.rejections import ALONE_MAX
@@ -62,7 +62,7 @@ def test_an_input_that_is_no_image_says_so(shape: tuple[int, ...]) -> None:
 
 
 def test_an_image_of_too_many_pixels_is_not_decoded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("idunno.inputs.legacy.tensors.PIXELS_MAX", 63)
+    monkeypatch.setattr("idunno.inputs.stored_jobs.tensors.PIXELS_MAX", 63)
     with pytest.raises(RowError, match="8 x 8 pixels, more than 63"):
         row(EncodedImage(png()), wanted((1, 8, 8)))
 

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from idunno.inputs.common.rows import Array, ArrowRows, Bad, Chunk, Converted, Table
 from idunno.inputs.common.values import RowError, type_of
-from idunno.inputs.legacy.tensors import Input, cast, fit, row
+from idunno.inputs.stored_jobs.tensors import Input, cast, fit, row
 from idunno.inputs.tensors.feeds import Group
 from idunno.models.batching import Mode
 from idunno.models.signature import Signature, declares_tensors
