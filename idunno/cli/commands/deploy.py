@@ -461,12 +461,8 @@ def _untried(info: ModelInfo, signature: Signature) -> str:
 
 
 def _worker_notes(info: ModelInfo, options: DeployOptions) -> Iterator[str]:
-    from idunno.client.compat import lacks_kind
-
     for worker in info.workers:
-        if lacks := lacks_kind(worker.error, info.runtime):
-            yield f"{worker.node} {lacks}"
-        elif worker.error:
+        if worker.error:
             yield f"{worker.node} could not set it up: {render.printable(worker.error)}"
     if not info.gpus and len(info.workers) < (requested := _requested_workers(options)):
         nodes = render.counted(len(info.workers), "node")

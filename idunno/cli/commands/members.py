@@ -154,10 +154,9 @@ def _with_own_address(response: StatusResponse) -> StatusResponse:
 
 def _obstacles(response: StatusResponse) -> str:
     """Why the check fails; "" if it passes."""
-    from idunno.client.compat import unsettled_in
-
-    unsettled = unsettled_in(response.why) if response.unsettled is None else response.unsettled
-    return "; ".join([*(entry.title for entry in response.attention if entry.level == "now"), *unsettled])
+    return "; ".join(
+        [*(entry.title for entry in response.attention if entry.level == "now"), *(response.unsettled or ())]
+    )
 
 
 def _await_status(wait_s: float) -> StatusResponse:
@@ -356,9 +355,7 @@ def upgrade(*, check: bool) -> None:
 
 
 @command("clock", section=Section.CLUSTER, brief="check the clocks", example="idunno clock")
-@click.option(
-    "--fix", "--mend", "fix", is_flag=True, help="Set the cluster's time back to what the nodes' clocks show."
-)
+@click.option("--fix", is_flag=True, help="Set the cluster's time back to what the nodes' clocks show.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def clock(*, fix: bool, yes: bool) -> None:
     """Show the cluster's time, and which nodes' clocks are wrong."""

@@ -13,11 +13,9 @@ from idunno.base.errors import DecodeError, InvalidArgument, NotFound
 from idunno.base.ids import begun_by, check_label, check_no_login
 from idunno.base.text import some_of
 from idunno.base.times import age_ms, parse_until
-from idunno.client import compat
 from idunno.client.connection.base import Base, Deadline, log, new_request
 from idunno.coordinator.api import (
     CI_LOGIN_NEW,
-    CI_SINCE,
     CLOCK,
     HTTP_KEY_NEW,
     LIMITED_KEY_NEW,
@@ -27,6 +25,7 @@ from idunno.coordinator.api import (
     NODE_PAUSE,
     NODE_REMOVE,
     NODE_RESUME,
+    OWNED,
     REQUESTS_PER_S,
     SET_CLOCK,
     STATUS,
@@ -38,6 +37,7 @@ from idunno.coordinator.api import (
     USER_REVOKE,
     USERS,
     ById,
+    ByUser,
     ClockResponse,
     GoneNode,
     LeaveNode,
@@ -66,6 +66,8 @@ from idunno.coordinator.api import (
     UpgradeResponse,
     UserRow,
 )
+from idunno.features.owners.api import DEPARTURE
+from idunno.features.schedules.api import SCHEDULES
 from idunno.grep.by_time import by_time as merged
 from idunno.grep.messages import QUERY, QUERY_FILES, Line, LineBatch, Query, QueryResponse
 from idunno.wire.calls import Empty
@@ -99,10 +101,7 @@ class Operations(Base):
 
         >>> [row.name for row in await cluster.members() if row.state == "active"]
         """
-        response = await self._list_members(self._deadline())
-        if response.has_releases:
-            return response.members
-        return await compat.members_with_releases(self.session, response.members)
+        return (await self._list_members(self._deadline())).members
 
     async def _list_members(self, deadline: Deadline, *, states_only: bool = False) -> MembersResponse:
         response = await self._call(MEMBERS, Members(states_only), deadline)
@@ -138,8 +137,6 @@ class Operations(Base):
         """
         if role not in TOKEN_ROLES:
             raise InvalidArgument(f"there are no tokens for the role {role!r}: choose one of {', '.join(TOKEN_ROLES)}")
-        if name:
-            await self._check_upgraded(7, "a token for one name")
         return await self._call(TOKEN_NEW, NewToken(role, ttl_s, new_request(), name))
 
     async def new_http_key(
@@ -160,7 +157,7 @@ class Operations(Base):
         another user's private app only if an admin has named that in `models`. `expires` is its
         lifetime, as "90d" or in seconds. `requests_per_s` is its rate limit on each node; 0 means
         no limit. The secret is returned only once. Raises InvalidArgument, PermissionDenied,
-        Conflict, Incompatible.
+        Conflict.
 
         >>> (await cluster.new_http_key("web-shop")).token
         >>> await cluster.new_http_key("shop", allow="predict", models="churn", expires="90d")
@@ -172,23 +169,19 @@ class Operations(Base):
             )
         ttl_ms = 0 if expires is None else age_ms(expires)
         request = NewHttpKey(user, new_request(), role, requests_per_s, actions, names, ttl_ms)
-        if not (actions or names or ttl_ms):
-            return await self._change_routes(HTTP_KEY_NEW, request)
-        with compat.needs_version_7("keys with limits or an expiry"):
-            return await self._change_routes(LIMITED_KEY_NEW, request)
+        return await self._change_routes(LIMITED_KEY_NEW if actions or names or ttl_ms else HTTP_KEY_NEW, request)
 
     async def new_ci_login(self, user: str, *, models: str | Sequence[str] = ()) -> NewCiLoginResponse:
         """Create a value for $IDUNNO_LOGIN, with which any number of machines act as `user`.
 
         The user is created for CI, and becomes a co-owner of `models`: see `idunno docs ci`. The
-        value is returned only once, as `token`. Raises InvalidArgument, Conflict, Incompatible.
+        value is returned only once, as `token`. Raises InvalidArgument, Conflict.
 
         >>> (await cluster.new_ci_login("ci", models=["api", "page"])).token
         """
         from idunno.client.connection.ci_login import CiLogin
         from idunno.wire.certificates import make_key_and_csr
 
-        await self._check_upgraded(CI_SINCE, "a login for CI")
         names = tuple(dict.fromkeys([models] if isinstance(models, str) else models))
         key_pem, csr_pem = make_key_and_csr(check_label("user", user))
         signed = await self._change_routes(CI_LOGIN_NEW, NewCiLogin(user, names, csr_pem, new_request()))
@@ -239,11 +232,10 @@ class Operations(Base):
         state = next((row.state for row in await self.users() if row.name == name), None)
         if state is None:
             raise NotFound(f"there is no user {name[:80]}; see `idunno users`")
-        owns = await compat.owned_by(self, name)
-        schedules = (await compat.schedules(self)).schedules
-        if owns is not None:
-            owns = msgspec.structs.replace(owns, schedules=[info.name for info in schedules if info.owner == name])
-        versions = await compat.departure(self, name)
+        owns = await self._call(OWNED, ByUser(name))
+        schedules = (await self._call(SCHEDULES, Empty())).schedules
+        owns = msgspec.structs.replace(owns, schedules=[info.name for info in schedules if info.owner == name])
+        versions = await self._call(DEPARTURE, ByUser(name))
         done = Revocation(name, state != "revoked", owns, versions.keeps, versions.ends)
         if done.changed and not dry_run:
             if done.ends:
@@ -294,7 +286,7 @@ class Operations(Base):
 
         Its running tasks finish, and it still serves files. As a string, `until` is a time in this
         machine's time zone ("18:00", "2026-12-24 08:00") or a duration ("2h"). Raises NotFound,
-        InvalidArgument, Conflict (the cluster needs an upgrade).
+        InvalidArgument.
 
         >>> (await cluster.pause("n3", "2h")).until
         """
@@ -326,17 +318,16 @@ class Operations(Base):
 
         >>> (await cluster.upgrade(check=True)).ready
         """
-        response = await self._call(UPGRADE_CHECK if check else UPGRADE, Upgrade(check, new_request()))
-        return compat.upgrade_with_releases(response)
+        return await self._call(UPGRADE_CHECK if check else UPGRADE, Upgrade(check, new_request()))
 
-    async def clock(self, *, fix: bool = False, mend: bool = False) -> ClockResponse:
+    async def clock(self, *, fix: bool = False) -> ClockResponse:
         """Compare the cluster's time with the nodes' clocks.
 
-        If the cluster's time is ahead, `fix` (or its alias `mend`) sets it back to the clocks.
+        If the cluster's time is ahead, `fix` sets it back to the clocks.
 
         >>> (await cluster.clock()).why
         """
-        if fix or mend:
+        if fix:
             return await self._call(SET_CLOCK, SetClock(new_request()))
         return await self._call(CLOCK, Empty())
 

@@ -59,8 +59,6 @@ async def steps_to(
     there = {one.name: one for one in listed if not one.trial}
     rollouts = {one.name for one in listed if one.trial}
     named = {variant.model for one in file.applications.values() for variant in one.variants()}
-    if keep_owner:
-        await cluster._check_upgraded(7, "keeping a model's owner")
     steps: list[Step] = []
     for name, entry in file.models.items():
         stored = await cluster._call(STORED_MODEL, ByVersion(name)) if name in deployed else None
@@ -180,7 +178,6 @@ async def _tracking_step(
         return None
     if before is not None and before.task != wanted.task:
         raise InvalidArgument(f"{name} is tracked as {before.task}: first delete that with `idunno track {name} off`")
-    await cluster._check_upgraded(7 if name.startswith(APPLICATION_PREFIX) else 6, "tracking")
     what = differences(cluster_file.given_fields(before) if before else {}, cluster_file.given_fields(wanted))
     change = Change("change" if before else "add", "tracking", name, what)
     return Step(change, partial(cluster._change_routes, TRACK, Track(name, wanted)))

@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Container
 from typing import TYPE_CHECKING
 
-from idunno.base.errors import Incompatible
 from idunno.base.ids import APPLICATION_PREFIX
-from idunno.client import compat
 from idunno.client.declarations.cluster_file import ModelEntry
 from idunno.features.accuracy.api import ACCURACY, GetAccuracy, Tracking
 from idunno.scheduler.api.applications import APPLICATIONS, Application, ListApplications, ModelSettings, StoredModel
@@ -24,7 +22,7 @@ async def tracking_of(cluster: Client, stored: StoredModel | Application) -> Tra
     """Raises PermissionDenied."""
     if isinstance(stored, Application):
         return (await cluster.accuracy(APPLICATION_PREFIX + stored.name)).tracking if stored.tracked else None
-    if not compat.may_be_tracked(stored):
+    if not stored.is_tracked:
         return None
     return (await cluster._call(ACCURACY, GetAccuracy(stored.settings.model))).tracking
 
@@ -41,8 +39,5 @@ def entry_with(settings: ModelSettings) -> ModelEntry:
 
 async def claimed_names(cluster: Client, deployed: Container[str]) -> dict[str, str]:
     """The owner of each name that has settings, and no version."""
-    try:
-        rows = await cluster.owners()
-    except Incompatible:  # a cluster with such a node has none
-        return {}
+    rows = await cluster.owners()
     return {row.name: row.owner for row in rows if row.kind == "model" and row.name not in deployed}

@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING
 
 from idunno.base.errors import NotFound
 from idunno.base.ids import application_named
-from idunno.client import compat
 from idunno.client.connection.base import log
 from idunno.client.declarations.cluster_file import ClusterFile, location_fields, schedule_fields
 from idunno.client.declarations.steps import Change, Step, differences
-from idunno.features.locations.api import LocationList
-from idunno.features.schedules.api import ScheduleList
+from idunno.features.locations.api import LOCATIONS, LocationList
+from idunno.features.schedules.api import SCHEDULES, ScheduleList
 from idunno.features.schedules.client import continuing, put_schedule
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.jobs.urls import contains
+from idunno.wire.calls import Empty
 
 if TYPE_CHECKING:
     from idunno.client.groups import Client
@@ -26,11 +26,9 @@ async def dataset_steps(
     cluster: Client, file: ClusterFile, deployed: Collection[str], applications: Collection[str], *, prune: bool
 ) -> tuple[set[str], list[Step]]:
     """The models and applications that schedules will use, and the steps."""
-    if file.locations or file.schedules:
-        await cluster._check_upgraded(7, "a file with locations or schedules")
-    elif not prune:
+    if not (file.locations or file.schedules or prune):
         return set(), []
-    locations, schedules = await compat.locations_and_schedules(cluster)
+    locations, schedules = await cluster._call(LOCATIONS, Empty()), await cluster._call(SCHEDULES, Empty())
     removed = [name for name in schedules.own if prune and name not in file.schedules]
     specs = {info.name: info.spec for info in schedules.schedules} | file.schedules
     runs = [spec.dataset for name, spec in specs.items() if name not in removed]

@@ -17,7 +17,6 @@ from idunno.base.errors import InvalidArgument, PermissionDenied
 from idunno.base.ids import application_named, check_file_name, check_label
 from idunno.base.tasks import in_thread
 from idunno.base.text import one_line
-from idunno.client import compat
 from idunno.client.containers.exports import export_image
 from idunno.client.declarations import cluster_file, omissions
 from idunno.client.declarations.cluster_file import ClusterFile, ModelEntry
@@ -36,7 +35,9 @@ from idunno.client.serving.stored import (
 )
 from idunno.features.accuracy.api import Tracking
 from idunno.features.config.client import config_of
+from idunno.features.locations.api import LOCATIONS
 from idunno.features.replicas import client as replicas
+from idunno.features.schedules.api import SCHEDULES
 from idunno.models.hosted.access import Access
 from idunno.models.hosted.replication import is_one_process
 from idunno.models.hosted.sizes import exact_size
@@ -49,6 +50,7 @@ from idunno.planner.projects.find import find_project
 from idunno.planner.runs.options import ProjectOptions
 from idunno.scheduler.api.applications import STORED_MODEL, Application, ByVersion, StoredModel
 from idunno.scheduler.api.calls import ModelInfo
+from idunno.wire.calls import Empty
 
 if TYPE_CHECKING:
     from idunno.client.groups import Client
@@ -99,7 +101,7 @@ async def export(cluster: Client, path: str | os.PathLike[str] | None, models: s
     omitted += [f"stream {one.name}, whose addresses only admins see" for one in all_streams if not one.source]
     owners |= {f"application {name}": one.owner for name, one in applications.items()}
     omitted += omissions.of_streams(streams)
-    locations, schedules = await compat.locations_and_schedules(cluster)
+    locations, schedules = await cluster._call(LOCATIONS, Empty()), await cluster._call(SCHEDULES, Empty())
     owners |= {f"schedule {info.name}": info.owner for info in schedules.schedules}
     omitted += omissions.of_schedules(schedules.schedules)
     if omitted or (owners and {*owners.values()} != {await own_name(cluster)}):

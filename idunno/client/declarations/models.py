@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from idunno.base.errors import InvalidArgument, NotFound
-from idunno.client import compat
 from idunno.client.connection.base import log
 from idunno.client.declarations import cluster_file, rollouts
 from idunno.client.declarations.cluster_file import ModelEntry
@@ -94,8 +93,6 @@ async def model_steps(
         return []
     if not entry.path:
         return _steps_without_path(cluster, name, entry, stored)
-    if entry.canary or entry.strict:
-        await cluster._check_upgraded(7, "a file with canary or strict")
     request = with_locality(cluster, _request(name, entry, folder, keep_owner=keep_owner, yes=yes))
     if request.project.fetches:  # before the first change
         await check_can_fetch(cluster, request.project, is_unattended=False)
@@ -274,7 +271,6 @@ async def _wanted(
             found = await asyncio.to_thread(table.withheld_from, found)
         wordings = await _old_wordings(cluster, found, stored) if entry.canary or entry.strict else ()
         fingerprint, *old = await asyncio.to_thread(fingerprints_of_version, found, wordings)
-        found = await compat.with_installable_lock(cluster, found)
         is_serving = await _is_version(cluster, found, stored)
         return Wanted(resolved, fingerprint, is_serving, old_fingerprints=old, secrets=found.secrets)
 

@@ -40,7 +40,7 @@ def of_model(
         yield f"model {name}: version {tried.version}, {what}, and its rule if it has one"
     if stored.is_tracked and may_see_tracking:
         yield f"model {name}: the kept predictions, labels and accuracy"
-    elif not may_see_tracking and (stored.is_tracked or not stored.versions):
+    elif stored.is_tracked:
         yield f"model {name}: its tracking, which only {stored.owner} and admins can export"
     if serving in stored.with_reference:
         yield f"model {name}: its drift reference; give it again with `idunno drift {name} --reference FILE`"

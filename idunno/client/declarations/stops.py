@@ -10,7 +10,6 @@ from idunno.base.errors import Conflict, ModelFailed, NotReady
 from idunno.client.connection.base import log
 from idunno.client.declarations.cluster_file import ModelEntry
 from idunno.client.declarations.steps import Change, Step
-from idunno.models.hosted.stopping import STOP_SINCE
 
 if TYPE_CHECKING:
     from idunno.client.groups import Client
@@ -44,7 +43,6 @@ async def stop_steps(
     if is_stopped:
         start = partial(_start, cluster, name, precedes_deploy=deploys)
         return StopSteps(before=(Step(Change("change", "model", name, "stopped = false"), start),))
-    await cluster._check_upgraded(STOP_SINCE, "a file with a stopped model")
     stop = Step(Change("change", "model", name, "stopped = true"), partial(cluster.stop, name))
     return StopSteps(after=(stop,)) if changes_versions else StopSteps(first=(stop,))
 

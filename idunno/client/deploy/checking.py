@@ -63,8 +63,6 @@ async def check_request(client: Base, request: DeployRequest) -> Checked:
         )
     provisions = await provisions_of(client, request.model, request.project, request.secrets, request.ports, config)
     await check_inherited(client, request.project, provisions, request.inherited)
-    if request.keep_owner:
-        await client._check_upgraded(7, "keeping a model's owner")
     if (request.needs.gpus or request.needs.gpu_memory) and not await choose_container(client, request):
         try:
             request.needs.check_reservable()

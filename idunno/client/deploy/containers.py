@@ -29,7 +29,6 @@ from idunno.models.findings import check_settled
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.web import WEB
-from idunno.models.images.config import LARGE_IMAGE_BYTES, LARGE_IMAGES_SINCE
 from idunno.models.images.image import KnownLayers
 from idunno.models.kinds import FoundModel, size_text
 from idunno.models.kinds.files import made_file
@@ -37,7 +36,7 @@ from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.repositories import Choices
 from idunno.models.kinds.run_files import RunFiles
-from idunno.models.kinds.upstream import ENGINES_SINCE, engine_of
+from idunno.models.kinds.upstream import engine_of
 from idunno.planner.builds.build import Build
 from idunno.planner.builds.plans import ContainerPlan, plan_container
 from idunno.planner.builds.versions import container_version, recorded_flags
@@ -87,8 +86,6 @@ async def find_container(
     """The version, whose image lasts as long as `copies`, its fingerprint, and its build."""
     plan = await in_thread(in_this_survey(container_plan), resolved.path, request, expected)
     check_settled((await in_thread(container_version, plan, None)).findings)
-    if plan.options.choices:
-        await client._check_upgraded(ENGINES_SINCE, "a container with a task")
     if note := remembered_note(request):
         listener.inform(note)
     needs = stated_needs(plan, request)
@@ -112,8 +109,6 @@ async def find_container(
         known = await _unneeded_layers(client, serving, request)
         maker = ImageMaker(architecture, scratch, progress, client._deadline, check_architecture, known)
         made = await with_base_record(await maker.make(plan, copies), plan, listener.inform)
-    if made.image.size > LARGE_IMAGE_BYTES:
-        await client._check_upgraded(LARGE_IMAGES_SINCE, f"an image of more than {LARGE_IMAGE_BYTES / 1e9:g} GB")
     has_cuda = any(line.startswith("CUDA_VERSION=") for line in made.image.config.env or ())
     if has_cuda and not (request.needs.device or plan.options.gpus_with(needs)):
         listener.inform("the image has CUDA, but gets no GPU: if it needs one, an admin deploys it with `--device gpu`")

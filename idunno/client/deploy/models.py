@@ -9,7 +9,6 @@ from idunno.base.errors import (
     InvalidArgument,
     NotFound,
 )
-from idunno.client import compat
 from idunno.client.connection.base import DEPLOY_S, Base, log, new_request
 from idunno.client.deploy import removals
 from idunno.client.deploy.setup_progress import reporting_setup
@@ -17,12 +16,13 @@ from idunno.client.serving.applications import applications_calling
 from idunno.client.serving.model_files import new_owner_in_words, owner_of
 from idunno.features.config.client import config_of, stored_config
 from idunno.features.gpus.client import warn_of_unopened_gpus
+from idunno.features.schedules.api import SCHEDULES
 from idunno.features.streams.api import STREAMS
 from idunno.features.volumes.client import await_last_copy, volumes_of
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.replication import WorkerCounts
-from idunno.models.hosted.stopping import STOP_SINCE
 from idunno.scheduler.api.applications import (
+    CHECK_UNDEPLOY,
     CONFIGURE,
     PROMOTE,
     STORED_MODEL,
@@ -289,7 +289,6 @@ class Models(Base):
         from idunno.features.stops.client import awaiting_exits
 
         warn = told or log.warning
-        await self._check_upgraded(STOP_SINCE, "stopping a model")
         await before_ending(self, model, warn)
         async with awaiting_exits(self, model, warn, self._deadline(DEPLOY_S)):
             info = await self._change_routes(SET_STOPPED, StopModel(model, True, new_request()))
@@ -307,7 +306,6 @@ class Models(Base):
         from idunno.client.deploy.waiting import until_deployed, until_loaded
         from idunno.models.timeouts import GPU_LOAD_S
 
-        await self._check_upgraded(STOP_SINCE, "starting a model")
         load_s, deadline = (await config_of(self, model)).load_timeout, self._deadline(DEPLOY_S)
         info = await self._call(SET_STOPPED, StopModel(model, False, new_request()), deadline)
         deadline.extend_default(load_s or (GPU_LOAD_S if info.gpus else 0.0))
@@ -437,8 +435,8 @@ class Models(Base):
         return removal
 
     async def _removal(self, model: str) -> Removal:
-        """Raises what an undeploy would raise, as far as the node can tell."""
-        await compat.check_undeploy(self, model)
+        """Raises what an undeploy would raise."""
+        await self._call(CHECK_UNDEPLOY, ByModel(model))
         name = await stored_config(self, model)
         try:
             stored = await self._call(STORED_MODEL, ByVersion(model))
@@ -448,9 +446,10 @@ class Models(Base):
             return removals.of_settings(model)
         applications = [one.name for one in await applications_calling(self, model)]
         streams = (await self._call(STREAMS, Empty())).streams
-        schedules, models = (await compat.schedules(self)).schedules, {one.model: one for one in await self.models()}
+        schedules = (await self._call(SCHEDULES, Empty())).schedules
+        models = {one.model: one for one in await self.models()}
         has_volume = bool(await volumes_of(self, model))
-        links = await compat.linked_from(self, stored, models.values())
+        links = stored.linked_from or []
         removal = removals.removal_of(
             stored, name.config, applications, streams, schedules, models, has_volume=has_volume, links=links
         )

@@ -8,7 +8,6 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from idunno.base.errors import InvalidArgument
-from idunno.client import compat
 from idunno.client.connection.base import Base
 from idunno.client.deploy.checking import Checked
 from idunno.client.deploy.env_files import check_hides_secrets
@@ -71,7 +70,6 @@ async def plan_version(client: Base, request: DeployRequest, checked: Checked, s
         await client._check_upgraded(machine_version, "a web app" if spec.runtime == WEB else "this model")
     if request.project.python and found.image is None:
         await client._check_upgraded(CHOICE_SINCE, "`--python` in the sandbox")
-    found = await compat.with_installable_lock(client, found)
     needs = await machines.of_model(
         client, request.model, spec, inherit=resolved.inherits_needs, is_remote=sources.is_remote(resolved.path)
     )

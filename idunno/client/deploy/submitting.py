@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from idunno.base.errors import IdunnoError, Incompatible, from_code
-from idunno.client import compat
+from idunno.base.errors import IdunnoError, from_code
 from idunno.client.connection.base import TRANSFER_S, Base, Deadline, new_request
 from idunno.client.deploy.conversions import convert
 from idunno.client.deploy.planning import VersionPlan
@@ -85,8 +84,6 @@ async def submit_version(
         info = await client._call(DEPLOY_GUARDED if message.strict or message.rule else DEPLOY, message, deadline)
     except IdunnoError as error:
         await discard_model(client, upload.files, error)
-        if why := compat.lacks_kind(str(error), plan.spec.runtime):
-            raise Incompatible(f"{model} is not deployed, because the scheduler {why}") from None
         raise
     if text := machines.notice(info, plan.request.needs, plan.needs):
         listener.inform(text)

@@ -15,8 +15,8 @@ from typing import IO, TYPE_CHECKING, Any, Protocol
 
 import msgspec
 
-from idunno.base.errors import Conflict, InvalidArgument, ModelFailed, NotFound
-from idunno.client.compat import predictor_error
+from idunno.base.compat import batch_rejection_in, with_bad_row
+from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, ModelFailed, NotFound, TooLarge
 from idunno.client.connection.base import TRANSFER_S
 from idunno.client.engines.requests import Plan, send
 from idunno.client.engines.trust import PinnedFile, PinnedModel
@@ -169,3 +169,11 @@ class Carried(_Local):
 
 def _hosts() -> Any:
     return import_module("idunno.local.hosts")
+
+
+def predictor_error(error: IdunnoError, *, wants_search: bool) -> IdunnoError:
+    """The error of a predictor's request, with its row. A rejected batch that names no row counts
+    as too large, so that its halves are searched."""
+    error = with_bad_row(error)
+    is_unsearched = wants_search and not error.bad_row and batch_rejection_in(str(error))
+    return TooLarge(str(error)) if is_unsearched else error

@@ -12,7 +12,7 @@ from idunno.client.connection.base import Base
 from idunno.client.fetching.stored import has_fetched, index_of, other_fetcher
 from idunno.client.serving.stored import serving_version
 from idunno.models.fetched.fitting import Misfit, check_way, hash_of
-from idunno.models.fetched.record import FETCHED_SINCE, INDEX_PATH, Index
+from idunno.models.fetched.record import INDEX_PATH, Index
 from idunno.models.fetched.warm import WarmRequest, warm_requests
 from idunno.planner.runs.options import ProjectOptions
 
@@ -63,7 +63,6 @@ async def check_can_fetch(client: Base, options: ProjectOptions, *, is_unattende
     if is_unattended or not client._may_build:
         raise PermissionDenied("a node starts no project with a network: run `idunno deploy` on your own machine")
     checked_requests(options)
-    await client._check_upgraded(FETCHED_SINCE, "a version with fetched files")
 
 
 def checked_requests(options: ProjectOptions) -> list[WarmRequest]:

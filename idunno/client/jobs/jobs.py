@@ -18,7 +18,6 @@ import msgspec
 from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.base.tasks import in_thread
 from idunno.base.times import age_ms
-from idunno.client import compat
 from idunno.client.connection.base import JOB_S, TRANSFER_S, Base, new_request
 from idunno.client.files.files import discard, put_file
 from idunno.client.files.local_files import find_same_file
@@ -42,7 +41,7 @@ from idunno.jobs.datasets.spec import DatasetReport
 from idunno.jobs.error_limit import errors_allowed
 from idunno.models import options
 from idunno.models.options import Options
-from idunno.models.signature import takes_files, takes_media
+from idunno.models.signature import takes_files
 from idunno.scheduler.api.calls import (
     CANCEL,
     FORGET,
@@ -310,10 +309,7 @@ class Jobs(Base):
         datasets.refuse_options(dataset)
         errors_allowed(limit := "0" if max_errors is None else str(max_errors), 0)  # before the upload
         kept_ms = 0 if retain is None else age_ms(retain)
-        if header := options.checked_names(names):
-            await self._check_upgraded(8, "naming the columns of an input")
-        if kept_ms:
-            await self._check_upgraded(7, "a job's own retention")
+        header = options.checked_names(names)
         deadline = self._deadline(TRANSFER_S)
         kept = options.columns(keep)
         if kept and keep_all:
@@ -334,8 +330,6 @@ class Jobs(Base):
             source = path_of(data)
         target = await job_target(self, model, deadline)
         chosen = msgspec.structs.replace(chosen, drop=await target.supported_drop(kept, options.columns(drop)))
-        if column and (signature := await target.signature()) and takes_media(signature) and not signature.stepwise:
-            await self._check_upgraded(8, "a column of images or files")
         if params:
             await target.check_params(params)  # before the upload
             batch_size = batch_size or await target.batch_size(params)
@@ -404,8 +398,7 @@ class Jobs(Base):
 
         >>> (await cluster.report(job.id)).unchanged
         """
-        with compat.needs_version_7("dataset jobs"):
-            return await self._call(DATASET_REPORT, GetReport(await whole_id(self, job)))
+        return await self._call(DATASET_REPORT, GetReport(await whole_id(self, job)))
 
     async def cancel(self, job: str | HasId) -> JobInfo:
         """Cancel a job. Existing results are kept. Raises NotFound.

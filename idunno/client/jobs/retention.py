@@ -11,7 +11,6 @@ import msgspec
 from idunno.base.errors import NotFound
 from idunno.base.structs import AsDataclass
 from idunno.base.times import age_ms
-from idunno.client import compat
 from idunno.client.connection.base import Base, new_request
 from idunno.client.files.transfer import several
 from idunno.client.jobs.control import HasId, whole_id
@@ -46,11 +45,10 @@ class JobRetentions(Base):
         >>> await cluster.retention("90d", job=job.id)
         """
         whole = "" if job is None else await whole_id(self, job)
-        with compat.needs_version_7("retentions of jobs"):
-            if time is None:
-                response = await self._call(GET_RETENTION, GetRetention(whole))
-            else:
-                response = await self._call(SET_RETENTION, PutRetention(whole, age_ms(time), new_request()))
+        if time is None:
+            response = await self._call(GET_RETENTION, GetRetention(whole))
+        else:
+            response = await self._call(SET_RETENTION, PutRetention(whole, age_ms(time), new_request()))
         return response.kept_ms / 1000 or None
 
     async def forget_older_than(
@@ -64,8 +62,7 @@ class JobRetentions(Base):
         >>> (await cluster.forget_older_than("7d")).stored_bytes
         """
         request = ListOldJobs(age_ms(time), all)
-        with compat.needs_version_7("lists of old jobs"):
-            old = await self._call(OLD_JOBS, request)
+        old = await self._call(OLD_JOBS, request)
         if dry_run:
             return Forgotten(old.jobs, old.stored_bytes)
         freed: list[int] = []

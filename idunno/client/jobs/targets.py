@@ -9,8 +9,6 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from idunno.base.errors import Incompatible, NotFound, PermissionDenied
-from idunno.base.ids import APPLICATION_PREFIX
-from idunno.client import compat
 from idunno.client.connection.base import Base, Deadline
 from idunno.client.serving.failures import check_deployed
 from idunno.client.serving.signatures import stored_signature
@@ -18,6 +16,7 @@ from idunno.jobs.datasets.spec import STRICT_SINCE, drop_option
 from idunno.jobs.pipeline import Pipeline, Step, params_by_step
 from idunno.models import parameters
 from idunno.models.signature import Signature, declared_columns
+from idunno.scheduler.api.applications import GET_PIPELINE, GetPipeline
 from idunno.scheduler.api.calls import (
     GET_MODEL,
     MODELS,
@@ -99,7 +98,7 @@ class JobTarget(NamedTuple):
 
 async def job_target(client: Base, name: str, deadline: Deadline) -> JobTarget:
     """Raises NotFound, NotReady, Conflict."""
-    pipeline = await compat.pipeline(client, name, deadline)
+    pipeline = (await client._call(GET_PIPELINE, GetPipeline(name), deadline)).pipeline
     if pipeline is None:
         return JobTarget(client, deadline, await _serving(client, name, deadline), None)
     model, version = pipeline.steps[0].key
@@ -113,8 +112,6 @@ async def _serving(client: Base, model: str, deadline: Deadline) -> ModelInfo:
     try:
         info = await client._call(GET_MODEL, GetModel(model), deadline)
     except NotFound:
-        if await compat.is_application(client, model.removeprefix(APPLICATION_PREFIX)):  # on an older node
-            await client._check_upgraded(7, "a job of an application")
         known = sorted(found.model for found in (await client._call(MODELS, ListModels(), deadline)).models)
         names = ", ".join(known[:20]) if known else "none"
         raise NotFound(f"there is no model {model!r}; the models are: {names}; see `idunno deploy --help`") from None

@@ -11,10 +11,9 @@ from msgspec.structs import replace
 from idunno.base.errors import InvalidArgument, NotFound
 from idunno.base.ids import application_named
 from idunno.base.text import some_of
-from idunno.client import compat
 from idunno.client.connection.base import Base, new_request
 from idunno.client.serving.stage_notation import read_stage
-from idunno.formats import ensembles
+from idunno.features.schedules.api import SCHEDULES
 from idunno.scheduler.api.applications import (
     APPLICATION_STATS,
     APPLICATIONS,
@@ -29,6 +28,7 @@ from idunno.scheduler.api.applications import (
     Stage,
 )
 from idunno.scheduler.api.calls import MODELS, ListModels
+from idunno.wire.calls import Empty
 
 log = logging.getLogger("idunno.client")
 
@@ -80,8 +80,6 @@ class Applications(Base):
             json.dumps(application.default, allow_nan=False)
         except (TypeError, ValueError) as error:
             raise InvalidArgument(f"the default of {application.name} is not a JSON value: {error}") from None
-        if any(stage.mode in ensembles.MODES for stage in application.stages):
-            await self._check_upgraded(7, "a vote or a mean")
         request = PutApplication(application, new_request(), only_new, missing_models)
         return (await self._change_routes(SET_APPLICATION, request)).changed
 
@@ -125,7 +123,7 @@ class Applications(Base):
 
         >>> await cluster.remove_application("reader")
         """
-        schedules = (await compat.schedules(self)).schedules
+        schedules = (await self._call(SCHEDULES, Empty())).schedules
         models = {info.model for info in (await self._call(MODELS, ListModels())).models} if schedules else ()
         scheduled = [info.name for info in schedules if application_named(info.dataset.model, models, [name]) == name]
         await self._change_routes(REMOVE_APPLICATION, DeleteApplication(name, new_request()))

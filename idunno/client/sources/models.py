@@ -55,7 +55,6 @@ async def resolve(client: Base, path: str | os.PathLike[str] | Resolved) -> Reso
         return Resolved(path)
     if is_in_bucket(path):
         return Resolved(path, without_secrets(path))
-    await client._check_upgraded(7, "a deploy from MLflow or sdfs:")
     if stored := _STORED.match(path):
         return Resolved(path, f"sdfs:{stored[1]}")
     return await mlflow.resolve(path, client._deadline(mlflow.STALL_S).total_s)

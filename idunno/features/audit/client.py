@@ -7,7 +7,6 @@ from datetime import UTC, datetime, timedelta
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
-from idunno.client import compat
 from idunno.client.connection.base import Base
 from idunno.features.audit.api import AUDIT, PAGE_ENTRIES, AuditEntry, AuditQuery
 
@@ -41,8 +40,7 @@ async def read_entries(client: Base, query: AuditQuery, limit: int | None) -> li
     entries: list[AuditEntry] = []
     while limit is None or len(entries) < limit:
         wanted = PAGE_ENTRIES if limit is None else min(PAGE_ENTRIES, limit - len(entries))
-        with compat.needs_version_7("audit logs"):
-            page = await client._call(AUDIT, replace(query, before=entries[-1].id if entries else 0, limit=wanted))
+        page = await client._call(AUDIT, replace(query, before=entries[-1].id if entries else 0, limit=wanted))
         entries += page.entries
         if not page.more:
             break

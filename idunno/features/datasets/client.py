@@ -11,7 +11,6 @@ import msgspec
 
 from idunno.base.errors import DeadlineExceeded, InvalidArgument
 from idunno.base.times import age_ms, age_text
-from idunno.client import compat
 from idunno.client.connection.base import POLL_MARGIN_S, POLL_PAUSE_S, Base, Deadline, log, new_request
 from idunno.features.datasets.api import START_DATASET, StartDataset
 from idunno.features.tracing.client import join_trace
@@ -110,8 +109,7 @@ async def check_supported(client: Base, spec: DatasetSpec) -> None:
 async def start(client: Base, spec: DatasetSpec) -> JobInfo:
     await check_supported(client, spec)
     job = new_request()
-    with compat.needs_version_7("dataset jobs"):
-        await client._call(START_DATASET, StartDataset(job, spec))
+    await client._call(START_DATASET, StartDataset(job, spec))
     await join_trace(client.session, job)
     return await client._call(GET_JOB, GetJob(job))
 

@@ -3,8 +3,7 @@ from __future__ import annotations
 
 import sys
 
-from idunno.base.errors import IdunnoError, Incompatible
-from idunno.client import compat
+from idunno.base.errors import IdunnoError
 from idunno.client.connection.base import REQUEST_S, Base
 from idunno.client.connection.locate import Endpoint, TcpEndpoint
 from idunno.features.doctor.api import CHECK, CHECK_CONTAINERS, Check, CheckContainers, Finding
@@ -28,14 +27,12 @@ class Doctor(Base):
         if transfers_hang(response.findings):  # the other checks would time out on that link
             text = "locations, GPUs and containers were not checked"
             return [*response.findings, Finding("nodes", "warning", text, "correct the MTU first")]
-        if response.has_releases:
-            return [
-                *response.findings,
-                *await _check_locations(self),
-                *await _check_gpus(self),
-                *await _check_containers(self),
-            ]
-        return await compat.findings_with_releases(self, response.findings)
+        return [
+            *response.findings,
+            *await _check_locations(self),
+            *await _check_gpus(self),
+            *await _check_containers(self),
+        ]
 
 
 async def check_own_link(node: Endpoint) -> list[Finding]:
@@ -52,8 +49,6 @@ async def check_own_link(node: Endpoint) -> list[Finding]:
 async def _check_locations(client: Base) -> list[Finding]:
     try:
         return list(of_locations((await client._call(CHECK_LOCATIONS, Empty(), client._deadline(CHECK_S))).checks))
-    except Incompatible:  # a release without locations
-        return []
     except IdunnoError as error:
         return [Finding("locations", "warning", f"they were not checked: {error}", "see the other findings")]
 
@@ -62,8 +57,6 @@ async def _check_gpus(client: Base) -> list[Finding]:
     request = CheckGpus()
     try:
         return (await client._call(CHECK_GPUS, request, client._deadline(request.wait_s + CHECK_S))).findings
-    except Incompatible:  # a release without GPUs
-        return []
     except IdunnoError as error:
         return [Finding("gpus", "warning", f"they were not checked: {error}", "see the other findings")]
 
@@ -71,7 +64,5 @@ async def _check_gpus(client: Base) -> list[Finding]:
 async def _check_containers(client: Base) -> list[Finding]:
     try:
         return (await client._call(CHECK_CONTAINERS, CheckContainers(TRIALS_S), client._deadline(CHECK_S))).findings
-    except Incompatible:  # a release without containers
-        return []
     except IdunnoError as error:
         return [Finding("containers", "warning", f"they were not checked: {error}", "see the other findings")]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from idunno.client import compat
 from idunno.client.connection.base import Base, log
 from idunno.features.locations.api import (
     ADD_LOCATION,
@@ -50,21 +49,18 @@ class Locations(Base):
 
     async def _add_location(self, location: Location) -> LocationCheck:
         """For a caller that shows the warnings itself."""
-        with compat.needs_version_7("locations"):
-            return await self._call(ADD_LOCATION, AddLocation(location), self._deadline(CHECK_S))
+        return await self._call(ADD_LOCATION, AddLocation(location), self._deadline(CHECK_S))
 
     async def locations(self) -> list[Location]:
         """List the locations that you may use.
 
         >>> [location.url for location in await cluster.locations()]
         """
-        with compat.needs_version_7("locations"):
-            return (await self._call(LOCATIONS, Empty())).locations
+        return (await self._call(LOCATIONS, Empty())).locations
 
     async def remove_location(self, url: str) -> None:
         """Remove a location. Its files stay. Raises NotFound, PermissionDenied.
 
         >>> await cluster.remove_location("s3://lake/")
         """
-        with compat.needs_version_7("locations"):
-            await self._call(REMOVE_LOCATION, RemoveLocation(as_folder(url)))
+        await self._call(REMOVE_LOCATION, RemoveLocation(as_folder(url)))

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from idunno.base.errors import Conflict, Incompatible, InvalidArgument, PermissionDenied
+from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
 from idunno.client.connection.base import Base, Deadline
 from idunno.features.gpus.api import MODEL_DEVICES, AskDevices
 from idunno.models.findings import Gain, Refusal
-from idunno.models.hosted.containers import CONTAINERS_SINCE, own_architecture
-from idunno.models.hosted.devices import RESERVATIONS_SINCE, why_not_on_gpu
-from idunno.models.hosted.needs import CPU, GPU, NEEDS_SINCE, Needs, StatedNeeds
+from idunno.models.hosted.containers import own_architecture
+from idunno.models.hosted.devices import why_not_on_gpu
+from idunno.models.hosted.needs import CPU, GPU, Needs, StatedNeeds
 from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.hosted.web import WEB
 from idunno.planner.runs.spec import RunSpec
@@ -22,10 +22,8 @@ NOTHING: Final = StatedNeeds((), CPU)
 
 
 async def check(client: Base, model: str, stated: StatedNeeds) -> None:
-    """Fail before a long download or upload, and where older nodes would ignore the needs. Raises
-    Incompatible, Conflict, PermissionDenied."""
-    if needs := stated.resolved():
-        await client._check_upgraded(CONTAINERS_SINCE if needs.container else NEEDS_SINCE, f"requiring {needs}")
+    """Fail before a long download or upload. Raises Conflict, PermissionDenied."""
+    if stated.resolved():
         await client._call(CHECK_NEEDS, CheckNeeds(model, stated.before(NOTHING)))
 
 
@@ -41,9 +39,6 @@ async def container_architecture(
     """The architecture to build for: that of the most workers which would run the caller's image.
     Raises Conflict with each worker's reason if none would, or with the holders of the GPUs that it
     needs, and as `check` does. `warn` hears of an outage while the user can still cancel."""
-    await client._check_upgraded(CONTAINERS_SINCE, "a container")
-    if needs.device == GPU:
-        await client._check_upgraded(RESERVATIONS_SINCE, "a container on a GPU")
     own = own_architecture()
     request = AskWorkers(model, StatedNeeds(container=own).before(needs), counts=counts, is_trial=is_trial)
     response = await client._call(CONTAINER_WORKERS, request)
@@ -57,9 +52,8 @@ async def has_free_gpus(client: Base, model: str, needs: StatedNeeds, counts: Wo
     """Whether the caller could deploy a container with these needs now. It waits for no node."""
     request = AskWorkers(model, StatedNeeds(container=own_architecture()).before(needs), 0, counts, is_trial)
     try:
-        await client._check_upgraded(RESERVATIONS_SINCE, "a container on a GPU")
         await client._call(CONTAINER_WORKERS, request)
-    except Conflict, Incompatible, PermissionDenied:
+    except Conflict, PermissionDenied:
         return False
     return True
 

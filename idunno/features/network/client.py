@@ -18,7 +18,6 @@ class Network(Base):
 
         >>> {grant.user: grant.ports for grant in await cluster.network_grants()}
         """
-        await self._check_upgraded(8, "a grant of ports")
         return (await self._call(api.GRANTS, Empty())).grants
 
     async def grant_network(self, user: str, ports: Sequence[int]) -> NetworkGrant:
@@ -28,7 +27,6 @@ class Network(Base):
 
         >>> await cluster.grant_network("bea", [5432, 443])
         """
-        await self._check_upgraded(8, "a grant of ports")
         return await self._call(api.GRANT, NetworkGrant(user, list(checked_ports(ports))))
 
     async def revoke_network(self, user: str, ports: Sequence[int] | None = None) -> NetworkGrant:
@@ -40,5 +38,4 @@ class Network(Base):
         """
         if ports is not None and not ports:
             raise InvalidArgument("no port is named: to revoke all, leave the ports out")
-        await self._check_upgraded(8, "a grant of ports")
         return await self._call(api.REVOKE, NetworkGrant(user, list(checked_ports(ports or ()))))

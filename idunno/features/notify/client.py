@@ -14,7 +14,6 @@ class Notifications(Base):
 
         >>> await cluster.add_notification("https://chat.example.com/hooks/TOKEN")
         """
-        await self._check_upgraded(8, "a notification")
         return (await self._call(api.ADD, api.NewTarget(url, heartbeat))).name
 
     async def notifications(self) -> list[NotificationTarget]:
@@ -22,7 +21,6 @@ class Notifications(Base):
 
         >>> [target.name for target in await cluster.notifications()]
         """
-        await self._check_upgraded(8, "a notification")
         return (await self._call(api.LIST, Empty())).targets
 
     async def remove_notification(self, name: str) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
-from idunno.client import compat
 from idunno.client.connection.base import Base, log
 from idunno.coordinator.state_machine.schema.team_commands import MODEL, SCHEDULE, USER
 from idunno.features.owners import api
@@ -23,10 +22,7 @@ class Owners(Base):
         """
         rows: list[Ownership] = []
         while True:
-            with compat.needs_version_7("lists of owners"):
-                page = await self._call(
-                    api.OWNERS, ListOwners(user, (rows[-1].kind, rows[-1].name) if rows else ("", ""))
-                )
+            page = await self._call(api.OWNERS, ListOwners(user, (rows[-1].kind, rows[-1].name) if rows else ("", "")))
             rows += page.rows
             if len(page.rows) < api.PAGE_ROWS:
                 # The nodes tell one user's prefix from another's by the name before it.
@@ -68,8 +64,7 @@ async def _change(
     requests = [ChangeOwner(kind, name, user) for kind, name in names.items() if name]
     if len(requests) != 1:
         raise InvalidArgument("give exactly one of name, schedule and all_of")
-    with compat.needs_version_7("transfers and shares"):
-        change = await client._call(method, requests[0], client._deadline(api.TRANSFER_S) if names[USER] else None)
+    change = await client._call(method, requests[0], client._deadline(api.TRANSFER_S) if names[USER] else None)
     await client._spread_news()
     for warning in change.warnings:
         log.warning("%s", warning)

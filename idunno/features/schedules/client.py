@@ -6,11 +6,9 @@ from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import Any, TypedDict, Unpack
 
-import msgspec
 from msgspec.structs import replace
 
 from idunno.base.errors import Incompatible
-from idunno.client import compat
 from idunno.client.connection.base import Base, log, new_request
 from idunno.client.jobs.targets import job_target
 from idunno.features.datasets.client import check_supported, spec_of
@@ -30,7 +28,7 @@ from idunno.features.schedules.api import (
 )
 from idunno.features.schedules.core.cron import step_note
 from idunno.scheduler.api.calls import GET_JOB, GetJob, JobInfo
-from idunno.wire.calls import Empty, Method
+from idunno.wire.calls import Empty
 
 
 class DatasetOptions(TypedDict, total=False):
@@ -96,7 +94,7 @@ class Schedules(Base):
 
         >>> {row.name: row.next_run for row in await cluster.schedules()}
         """
-        return (await _call(self, SCHEDULES, Empty())).schedules
+        return (await self._call(SCHEDULES, Empty())).schedules
 
     async def run_schedule(self, name: str) -> JobInfo:
         """Start a run of a schedule now, without waiting for its end.
@@ -107,7 +105,7 @@ class Schedules(Base):
         >>> await cluster.wait(started.job)
         """
         job = new_request()
-        await _call(self, RUN_SCHEDULE, RunSchedule(name, job))
+        await self._call(RUN_SCHEDULE, RunSchedule(name, job))
         return await self._call(GET_JOB, GetJob(job))
 
     async def pause_schedule(self, name: str) -> ScheduleInfo:
@@ -115,7 +113,7 @@ class Schedules(Base):
 
         >>> await cluster.pause_schedule("nightly")
         """
-        return await _call(self, PAUSE_SCHEDULE, ByName(name))
+        return await self._call(PAUSE_SCHEDULE, ByName(name))
 
     async def resume_schedule(self, name: str) -> ScheduleInfo:
         """Continue a schedule that a user or the cluster has paused.
@@ -124,7 +122,7 @@ class Schedules(Base):
 
         >>> (await cluster.resume_schedule("nightly")).next_run
         """
-        return await _call(self, RESUME_SCHEDULE, ByName(name))
+        return await self._call(RESUME_SCHEDULE, ByName(name))
 
     async def accept_schedule(self, name: str) -> ScheduleInfo:
         """Let a schedule that was transferred to you, or shared, run as you from now on.
@@ -133,14 +131,14 @@ class Schedules(Base):
 
         >>> (await cluster.accept_schedule("nightly")).runs_as
         """
-        return await _call(self, ACCEPT_SCHEDULE, ByName(name))
+        return await self._call(ACCEPT_SCHEDULE, ByName(name))
 
     async def remove_schedule(self, name: str) -> None:
         """Remove a schedule. Its output stays, and a run in progress goes on. Raises NotFound.
 
         >>> await cluster.remove_schedule("nightly")
         """
-        await _call(self, REMOVE_SCHEDULE, ByName(name))
+        await self._call(REMOVE_SCHEDULE, ByName(name))
 
 
 def continuing(spec: ScheduleSpec, stored: Sequence[ScheduleSpec]) -> ScheduleSpec:
@@ -158,12 +156,7 @@ def continuing(spec: ScheduleSpec, stored: Sequence[ScheduleSpec]) -> ScheduleSp
 
 async def put_schedule(client: Base, spec: ScheduleSpec) -> ScheduleInfo:
     await check_supported(client, spec.dataset)
-    info = await _call(client, ADD_SCHEDULE, AddSchedule(spec))
+    info = await client._call(ADD_SCHEDULE, AddSchedule(spec))
     if note := step_note(spec.cron):
         log.warning("schedule %s: %s", spec.name, note)
     return info
-
-
-async def _call[Q: msgspec.Struct, A: msgspec.Struct](client: Base, method: Method[Q, A], request: Q) -> A:
-    with compat.needs_version_7("schedules"):
-        return await client._call(method, request)

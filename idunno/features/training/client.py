@@ -91,8 +91,6 @@ class Trainings(Base):
         given = await asyncio.to_thread(_with_python, given, Path(script), python)
         if python:
             await self._check_upgraded(CHOICE_SINCE, "`--python`")
-        if keep_owner:
-            await self._check_upgraded(7, "keeping a model's owner")
         await _check_trainable(self, model)
         await confirm_taking(self, model, yes=yes or keep_owner)
         await keep_for_name(self, model)

@@ -1,10 +1,8 @@
 """Commands that would take away a web app, or the target of a link, on a real node."""
 
 import pytest
-from msgspec.structs import replace
 
 import idunno
-from idunno.client import compat
 from tests.cluster.harness import Cluster
 from tests.support.python_models import write
 
@@ -50,11 +48,7 @@ def test_a_model_replaces_an_app_only_with_consent(client, tmp_path):
     assert client.deploy("shop", "example:echo", yes=True).runtime != "web"
 
 
-@pytest.mark.parametrize("node_tells", [True, False], ids=["this release", "0.7.0"])
-def test_a_link_is_a_use_and_a_problem_without_its_target(cluster, client, tmp_path, monkeypatch, node_tells):
-    if not node_tells:
-        find = compat.linked_from
-        monkeypatch.setattr(compat, "linked_from", lambda it, one, more: find(it, replace(one, linked_from=None), more))
+def test_a_link_is_a_use_and_a_problem_without_its_target(cluster, client, tmp_path):
     client.deploy("api", "example:echo")
     client.set_config("page", links=["backend=api:8000"])
     client.deploy("page", tmp_path / "site", web="app:app")

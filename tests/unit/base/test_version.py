@@ -5,8 +5,6 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.compat import release_of
-from idunno.client.compat import upgrade_with_releases
-from idunno.coordinator.api import UpgradeNode, UpgradeResponse
 from idunno.features.doctor.core.versions import of_versions
 
 
@@ -29,12 +27,3 @@ def test_the_release_follows_from_the_state_machine_version(software, supports, 
 def test_doctor_tells_two_unnumbered_releases_apart():
     found = of_versions({"n1": ("0.1.0", 5), "n2": ("0.1.0", 6)}, 5)
     assert (found.level, found.text) == ("warning", "0.2.0 runs on n1; 0.3.0 runs on n2")
-
-
-def test_the_check_of_an_old_leader_gets_the_true_releases():
-    why = "idunno 0.1.0 supports only state machine version 5"
-    nodes = [UpgradeNode("n1", "1", "0.1.0", 5, why), UpgradeNode("n2", "2", "0.1.0", 6, "")]
-    found = upgrade_with_releases(UpgradeResponse(5, 6, False, False, f"not ready: n1: {why}", nodes))
-    assert [node.software for node in found.nodes] == ["0.2.0", "0.3.0"]
-    assert "n1: idunno 0.2.0 " in found.why
-    assert upgrade_with_releases(found) == found

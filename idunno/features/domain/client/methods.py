@@ -12,7 +12,7 @@ from idunno.client.connection.base import Base, log, new_request
 from idunno.features.domain import api
 from idunno.features.domain.api import DomainInfo
 from idunno.models.hosted.config import normal_host
-from idunno.models.hosted.domain import DOMAIN_SINCE, Domain
+from idunno.models.hosted.domain import Domain
 from idunno.wire.calls import Empty
 
 
@@ -24,7 +24,6 @@ class Domains(Base):
 
         >>> [host.url for host in (await cluster.domain()).hosts]
         """
-        await self._check_upgraded(DOMAIN_SINCE, "a domain")
         return await self._call(api.SHOW, Empty())
 
     async def set_domain(
@@ -83,7 +82,6 @@ class Domains(Base):
 
         >>> await cluster.unset_domain()
         """
-        await self._check_upgraded(DOMAIN_SINCE, "a domain")
         return (await self._call(api.SET, api.Activation(None, new_request()))).changed
 
 

@@ -21,5 +21,4 @@ async def read_expectation(client: Base, expect: object, encode: Encode, report:
     from idunno.features.expect.client.table import read
 
     table = await asyncio.to_thread(read, expect, encode)
-    await client._check_upgraded(7, "checking expected outputs")
     return Expectation(table, encode, report)

@@ -39,7 +39,6 @@ async def save_object(
         raise InvalidArgument(f"a fitted object takes no {others}: omit that")
     choices.check_options("batch")
     fitted = await asyncio.to_thread(FittedObject, model, example, api, _CALLERS_SETTINGS.get(_settings()))
-    await client._check_upgraded(7, "deploying a fitted object")
     folder = copies.enter_context(tempfile.TemporaryDirectory(prefix="idunno-object-"))
     found, code = await asyncio.to_thread(fitted.save, Path(folder), choices.options.get("batch", ""))
     if code:

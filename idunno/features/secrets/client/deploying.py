@@ -63,8 +63,6 @@ async def provisions_of(
     values = await asyncio.to_thread(read_env_file, project.env_file) if project.env_file else {}
     values = {name: value for name, value in values.items() if name not in project.env and name not in names}
     access = Access(tuple(names), checked_ports(ports), tuple(values))
-    if access:
-        await client._check_upgraded(api.SINCE, "a version with secrets or a network")
     await check_has_secrets(client, names)
     sealed = await client._call(api.SEAL_ENV, api.EnvFile(model, values)) if values else api.SealedEnv()
     return Provisions(access, sealed, config, await previous_version(client, model), values)
@@ -75,7 +73,6 @@ async def with_secrets(client: Base, model: str, provisions: Provisions, secrets
     values = checked_variables({**provisions.values, **secrets})
     if values == provisions.values:
         return provisions
-    await client._check_upgraded(api.SINCE, "a version with private values from Compose")
     access = Access(provisions.access.secrets, provisions.access.ports, tuple(values))
     sealed = await client._call(api.SEAL_ENV, api.EnvFile(model, values))
     return replace(provisions, access=access, env_file=sealed, values=values)

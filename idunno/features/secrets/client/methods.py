@@ -31,7 +31,6 @@ class Secrets(Base):
         from idunno.features.stops.client import reporting_kills
 
         checked_variables({name: value})
-        await self._check_upgraded(api.SINCE, "a secret")
         await _before_restarts(self, name, told or log.warning)
         await self._call(api.SET_SECRET, api.PutSecret(name, value, new_request()))
         await _warn_of_copies(self, name, f"--secret {name}", told or log.warning)
@@ -49,7 +48,6 @@ class Secrets(Base):
 
         >>> [secret.name for secret in await cluster.secrets()]
         """
-        await self._check_upgraded(api.SINCE, "a secret")
         return (await self._call(api.SECRETS, Empty())).secrets
 
     async def remove_secret(self, name: str, *, force: bool = False) -> None:
@@ -61,7 +59,6 @@ class Secrets(Base):
         >>> await cluster.set_secret("API_TOKEN", "correct horse")
         >>> await cluster.remove_secret("API_TOKEN")
         """
-        await self._check_upgraded(api.SINCE, "a secret")
         await _warn_of_copies(self, name, f"--unset secret.{name}", log.warning)
         if force:
             await _before_restarts(self, name, log.warning)

@@ -13,8 +13,8 @@ import pyarrow as pa
 import pytest
 
 from idunno.base.errors import ConnectionLost, Exhausted, InvalidArgument, ModelFailed, NotFound, NotReady, TooLarge
-from idunno.client.compat import predictor_error
 from idunno.client.engines import pieces, requests, scoring
+from idunno.client.engines.backends import predictor_error
 from idunno.client.engines.predictor import Predictor
 from idunno.client.serving.predictions import Prediction, prediction_of
 from idunno.formats import forms

@@ -6,13 +6,10 @@ import json
 import pickle
 import sys
 from importlib.metadata import distributions
-from unittest.mock import AsyncMock
 
 import pytest
 
-from idunno.base.errors import Incompatible, InvalidArgument
-from idunno.client.compat import with_installable_lock
-from idunno.models.kinds import FoundModel
+from idunno.base.errors import InvalidArgument
 from idunno.models.kinds.files import files_in
 from idunno.models.kinds.repositories import Choices
 from idunno.models.requirements import FIT, read_mode
@@ -261,20 +258,6 @@ def test_only_a_strict_lock_minds_the_patch_release_of_python():
     later = (f">=3.{sys.version_info.minor}.99",)
     assert not Lock("uv.lock", later).mismatch()
     assert Lock("pylock.toml", later, is_strict=True).mismatch()
-
-
-@pytest.mark.real_time
-async def test_a_cluster_that_is_not_upgraded_gets_the_versions_of_a_lock(tmp_path):
-    pin = {"version": "==1", "hashes": ["sha256:ab"]}
-    indexes = [{"name": "ours", "url": PRIVATE}]
-    lock = {"_meta": {"sources": indexes}, "default": {"a": pin | {"index": "pypi"}, "b": pin | {"index": "ours"}}}
-    chosen, client = packages(tmp_path, {"Pipfile.lock": json.dumps(lock)}), AsyncMock()
-    found = FoundModel("web", chosen.files, machine_version=chosen.machine_version)
-    assert await with_installable_lock(client, found) == found
-    client._check_upgraded.side_effect = Incompatible("not upgraded")
-    reduced = await with_installable_lock(client, found)
-    assert stored(reduced).decode().splitlines() == [FIT, "a==1", "b==1 --hash=sha256:ab"]
-    assert reduced.warnings
 
 
 def test_a_virtual_project_has_no_metadata(tmp_path):
