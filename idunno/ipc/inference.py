@@ -103,8 +103,8 @@ class StreamRequest(BodyRequest, frozen=True, gc=False, kw_only=True, tag="strea
     """The number of the channel whose process has the calls. 0: the first step, for any."""
     offer: Offer | None = None
     sequence: int = 0
-    """How many events have arrived. Only for web requests and the `compat` modules."""
-    reads_progress: bool = False  # only for those modules
+    """How many events have arrived. Only for web requests."""
+    reads_progress: bool = False  # a process of 0.8.0 needs it to be true
 
 
 class WebStep(StreamRequest, frozen=True, gc=False, kw_only=True, tag="web"):

@@ -43,7 +43,7 @@ from idunno.runner.batching.joining import Part, join
 from idunno.runner.batching.missing_values import missing_mask
 from idunno.runner.batching.request_batch import SIZE_HINT, Batch
 from idunno.runner.bodies import BodyReader
-from idunno.runner.compat import CompatCallServer
+from idunno.runner.calls import CallServer
 from idunno.runner.encoders.json import RESPONSE_BYTES_MAX, JsonEncoder
 from idunno.runner.encoders.stages import StageEncoder
 from idunno.runner.encoders.tensors import TensorEncoder
@@ -81,7 +81,7 @@ class RequestHandler:
         self._packets, self._activity = packets, activity
         self._run_batch = BatchRunner(model, activity.begin, observer).run
         # The model's timeout is for each step.
-        self._calls = CompatCallServer(model, self._run_batch, lambda: activity.begin(time.monotonic()))
+        self._calls = CallServer(model, self._run_batch, lambda: activity.begin(time.monotonic()))
         self._watch = BatchWatch(streaks or Streaks(lambda symptom: None), BatchRunner(model, activity.begin).run)
         self._calls.on_ending = self._watch.saw_call
         self.hurry = self._calls.hurry

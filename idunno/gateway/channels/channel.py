@@ -246,8 +246,6 @@ class Channel:
         if first.web_step is not None:
             finish(first, _web_outcome(response, content, self.key[1]))
             return
-        if response.streamed and response.calls is None:
-            response, content = compat.as_progress(first, response, content)
         try:
             outputs = _split_response(response, content, len(requests), self.key[1])
         except (ValueError, LookupError) as error:
@@ -416,8 +414,7 @@ def _batch_request(number: int, batch: list[InferenceRequest], now: float) -> tu
     tensors = not first.values
     if isinstance(content, Body):
         if isinstance(content, StreamStep):
-            message = msgspec.structs.replace(content.message, id=number, left_s=left_s)
-            return compat.for_any_release(message, content.content), [content.content]
+            return msgspec.structs.replace(content.message, id=number, left_s=left_s), [content.content]
         files = list(map(_FILE, batch))
         sizes = list(map(len, files))
         return BodyRequest(number, content.kind, sizes, tensors, left_s, True, content.options, first.row_errors), files

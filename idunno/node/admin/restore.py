@@ -19,7 +19,6 @@ from typing import IO, Any
 
 import msgspec
 
-from idunno.base.compat import release_of
 from idunno.base.errors import Conflict, Corrupt, DecodeError, IdunnoError, InvalidArgument
 from idunno.base.ids import BlockId, check_file_name, check_label
 from idunno.base.os_errors import exists, is_dir
@@ -255,7 +254,7 @@ def _carry_out(
             "cluster": head.cluster,
             "index": head.index,
             "time": iso_time(head.at_ms),
-            "release": release_of(head.software, at_least=head.machine_version),
+            "release": head.software,
         },
         "files": machine.namespace.files,
         "versions_lost": len(lost),

@@ -41,7 +41,6 @@ from idunno.features.streams.api import StreamInfo
 from idunno.features.streams.service.handlers import StreamService
 from idunno.features.volumes.core.problems import volume_problems
 from idunno.membership.detector import Membership
-from idunno.node.compat import NodeReleases
 from idunno.node.members.known_members import MemberDirectory
 from idunno.node.services.attention import (
     BrokenApplication,
@@ -110,7 +109,6 @@ class StatusService:
         self._schedules, self._health, self._clones = schedules, health, clones
         self._node, self._membership, self._known = node, membership, known
         self._files, self._scheduler, self._certificate_problems = files, scheduler, certificate_problems
-        self._releases = NodeReleases(node.machine, node.peers)
         self._shortage, self._clock_problem, self._loop_late = shortage, clock_problem, loop_late
         node.server.register(MEMBERS, self._members)
         node.server.register(MEMBER_EVENTS, self._events)
@@ -142,7 +140,7 @@ class StatusService:
     def own_members(self) -> MembersResponse:
         view = {member.node: member for member in self._membership.view()}
         roster, driver = self._node.machine.roster.nodes(), self._node.driver
-        rows = members(roster, view, driver.me, driver.leader, self._node.now_ms(), self._releases.of)
+        rows = members(roster, view, driver.me, driver.leader, self._node.now_ms())
         return MembersResponse(list(map(self._with_resources, rows)), has_releases=True)
 
     def _with_resources(self, member: Member) -> Member:
@@ -156,10 +154,6 @@ class StatusService:
             member, labels=list(has.labels), cpus=has.cpus, memory_bytes=has.memory_bytes, devices=list(has.devices)
         )
 
-    async def learn_releases(self) -> None:
-        """Make the releases in `own_members` exact, as far as the nodes respond."""
-        await self._releases.learn({member.node for member in self._membership.view() if member.state == "active"})
-
     def job_rates(self) -> dict[str, float]:
         """The rates of jobs only: on the scheduler, those in the status include requests."""
         return self._scheduler.job_rates()
@@ -170,7 +164,6 @@ class StatusService:
         return {one.name: state_since_ms(one, view.get(one.node)) / 1000 for one in self._node.machine.roster.nodes()}
 
     async def _members(self, call: Call[Members]) -> MembersResponse:
-        await self.learn_releases()
         response = self.own_members()
         if not response.members:  # not even this node: a user would believe an empty table
             raise Unavailable(

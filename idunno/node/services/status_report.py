@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from operator import attrgetter
 from typing import Final
 
 import msgspec
 
 from idunno.base.errors import WHEN_LOST
 from idunno.base.ids import NodeId
+from idunno.base.version import VERSION
 from idunno.coordinator.api import Attention, Member, StatusResponse
 from idunno.coordinator.state_machine.schema.records import COPIES_WANTED, NodeRecord
 from idunno.coordinator.views import paused
@@ -91,7 +91,6 @@ def members(
     me: NodeId,
     leader: NodeId | None,
     now_ms: int,
-    release: Callable[[NodeRecord], str] = attrgetter("software"),
 ) -> list[Member]:
     """The members of the roster, sorted by name, with their gossip state. `now_ms`: state machine
     time."""
@@ -114,7 +113,7 @@ def members(
                 state=state,
                 role="scheduler" if record.node == leader else "worker",
                 incarnation=seen.incarnation if seen is not None else 0,
-                version=release(record),
+                version=record.software or VERSION,
                 slots=record.slots,
                 zone=record.zone,
                 problem=seen.problem if seen is not None else "",

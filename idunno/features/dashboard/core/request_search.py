@@ -17,7 +17,6 @@ class NodeRequests(msgspec.Struct, frozen=True):
     """One node's part of a search."""
 
     requests: list[RequestRow]
-    lack: str = ""  # why some are missing
 
 
 class FoundRequests(msgspec.Struct, frozen=True):

@@ -7,14 +7,13 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.errors import Incompatible, Unauthenticated
+from idunno.base.errors import Unauthenticated
 from idunno.base.ids import NodeId
 from idunno.coordinator.api import Member, active
 from idunno.coordinator.state_machine.permissions import owned_since
 from idunno.features.dashboard.core.request_filter import RequestFilter
 from idunno.features.dashboard.core.request_search import FIND_REQUESTS, FOUND_MAX, FoundRequests, NodeRequests
 from idunno.features.dashboard.core.snapshot import requests_seen_by
-from idunno.features.dashboard.service import compat
 from idunno.features.dashboard.service.vitals import request_row
 from idunno.node.gateway.stats import GatewayStats
 from idunno.node.gateway.user_calls import ANONYMOUS_READER
@@ -51,12 +50,8 @@ class RequestSearch:
         rows = sorted((row for one in sent.values() for row in one.requests), key=lambda row: -row.at)
         lacks = {one.name: f"it is {one.state}" for one in members if one.id not in asked and one.state != "left"}
         lacks |= {asked[node].name: "it does not respond" for node in errors}
-        lacks |= {asked[node].name: one.lack for node, one in sent.items() if one.lack}
         shown = requests_seen_by(call.actor, rows, owned)
         return FoundRequests(shown[:FOUND_MAX], len(shown) > FOUND_MAX, lacks)
 
     async def _ask(self, node: NodeId, wanted: RequestFilter) -> NodeRequests:
-        try:
-            return await self._node.peers.to(node).call(NODE_REQUESTS, wanted, timeout_s=TIMEOUT_S)
-        except Incompatible:
-            return await compat.search_vitals(self._node, node, wanted, TIMEOUT_S)
+        return await self._node.peers.to(node).call(NODE_REQUESTS, wanted, timeout_s=TIMEOUT_S)

@@ -143,7 +143,6 @@ class Snapshots:
             before, shown = shown, await self._shown_to(viewer)
 
     async def _gathered(self) -> Snapshot:
-        await self._statuses.learn_releases()
         members = self._statuses.own_members().members
         status, members, vitals = await asyncio.gather(
             self._node.peers.to(self._node.id).call(STATUS, Status(every_problem=True), timeout_s=STATUS_S),

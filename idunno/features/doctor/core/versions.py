@@ -5,17 +5,16 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping
 
-from idunno.base.compat import release_of
 from idunno.base.text import some_of
 from idunno.features.doctor.api import Finding
 
 
 def of_versions(nodes: Mapping[str, tuple[str, int]], machine_version: int) -> Finding:
-    """`nodes`: by name, what each calls its release, and the newest state machine version that it
-    supports. `machine_version`: the cluster's; 0 skips that check."""
+    """`nodes`: by name, the release of each, and the newest state machine version that it supports.
+    `machine_version`: the cluster's; 0 skips that check."""
     releases = defaultdict[str, list[str]](list)
-    for node, (software, supports) in nodes.items():
-        releases[release_of(software, supports)].append(node)
+    for node, (software, _) in nodes.items():
+        releases[software].append(node)
     if len(releases) > 1:
         text = "; ".join(f"{release} runs on {some_of(names)}" for release, names in sorted(releases.items()))
         return Finding("versions", "warning", text, "install one release on all machines, and restart them one by one")

@@ -19,7 +19,6 @@ import msgspec
 
 from idunno.base.errors import IdunnoError, TooLarge
 from idunno.base.text import join_notes
-from idunno.gateway import compat
 from idunno.gateway.http.request import JSON, Request
 from idunno.gateway.http.router import FOR_PREDICT, HttpRoute
 from idunno.gateway.inference.core.calls import Answered, OpenCall
@@ -111,7 +110,7 @@ def _is_gguf(endpoint: ModelEndpoint) -> bool:
 
 
 def _opening(chat: Json) -> Opening:
-    return Opening(msgspec.json.encode(compat.guard_prefill(chat)))
+    return Opening(msgspec.json.encode(chat))
 
 
 def _respond(request: Request, body: Json, version: int) -> None:
@@ -165,7 +164,7 @@ class _Translated(ChatCall):
             _respond(self.request, self._writer.whole(), outputs.version)
 
     def refuse(self, error: IdunnoError) -> None:
-        error = errors.reworded(compat.explain_prefill(error), self._fields)
+        error = errors.reworded(error, self._fields)
         if not self.is_streaming:
             return super().refuse(error)
         self._send(self._writer.failed(error))
@@ -191,7 +190,7 @@ class _Count(ApiCall):
         """Clients count a prompt to learn whether it is too long."""
         if tokens := errors.tokens_in(error):
             return self.done(Answered(self.version or self.endpoint.route.version, ending=Ending(prompt_tokens=tokens)))
-        return super().failed(errors.reworded(compat.explain_prefill(error), _MESSAGES_FIELDS))
+        return super().failed(errors.reworded(error, _MESSAGES_FIELDS))
 
     def write(self, outputs: Outputs) -> None:
         assert isinstance(outputs, Answered)

@@ -1,14 +1,13 @@
-"""The search of requests, on nodes of this release and of 0.7.0."""
+"""The search of requests."""
 
 from types import SimpleNamespace
 
 import pytest
 
-from idunno.base.errors import Incompatible, InvalidArgument, Unavailable
+from idunno.base.errors import InvalidArgument, Unavailable
 from idunno.features.dashboard.core.request_filter import filter_of
 from idunno.features.dashboard.core.request_search import FIND_REQUESTS, FOUND_MAX
 from idunno.features.dashboard.service import request_search
-from idunno.features.dashboard.service.vitals import VITALS, request_row
 from idunno.gateway.inference.core.history import History
 from idunno.wire.calls import Actor, Role
 from tests.support.fake_cluster import node_context
@@ -42,13 +41,11 @@ def search(monkeypatch, world):
         async def call(method, request, *, timeout_s):
             if node == "new":
                 return await handlers[method.name](SimpleNamespace(request=request))
-            if node == "old" and method is VITALS:
-                return SimpleNamespace(requests=list(map(request_row, history.last("old", limit=request.requests))))
-            raise Incompatible() if node == "old" else Unavailable()
+            raise Unavailable()
 
         return SimpleNamespace(call=call)
 
-    members = [SimpleNamespace(id=name, name=name, state="active") for name in ("new", "old", "silent")]
+    members = [SimpleNamespace(id=name, name=name, state="active") for name in ("new", "silent")]
     monkeypatch.setattr(request_search, "active", lambda members: {one.id: one for one in members})
     server = SimpleNamespace(register=lambda method, handler: handlers.update({method.name: handler}))
     node = node_context(machine=world.machine, server=server, peers=SimpleNamespace(to=peer))
@@ -61,10 +58,10 @@ def search(monkeypatch, world):
 async def test_it_reaches_behind_many_others_and_says_what_it_lacks(search):
     found = await search("shop", "5xx")
     assert ([row.status for row in found.requests], found.has_more) == ([502, 500], False)
-    assert set(found.lacks) == {"old", "silent"}
+    assert set(found.lacks) == {"silent"}
     assert [row.client for row in (await search("", "404")).requests] == ["ana"]
     many = await search("page", "")
-    assert (len(many.requests), many.has_more, {row.node for row in many.requests}) == (FOUND_MAX, True, {"new", "old"})
+    assert (len(many.requests), many.has_more, {row.node for row in many.requests}) == (FOUND_MAX, True, {"new"})
 
 
 async def test_a_user_finds_only_their_own_and_a_reader_no_path(search):

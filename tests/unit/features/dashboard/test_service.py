@@ -146,9 +146,7 @@ async def test_pages_share_one_gathering_which_needs_no_vitals_and_slows_down_in
     others, world = Others(), World.newest()
     others.facts = replace(others.facts, rates={"digits": 15.0})  # a scheduler's status counts requests, too
     world.planned(8, 4)
-    seat = SimpleNamespace(
-        own_members=lambda: others, members_since=dict, job_rates=dict, learn_releases=lambda: asyncio.sleep(0)
-    )
+    seat = SimpleNamespace(own_members=lambda: others, members_since=dict, job_rates=dict)
     differences = SimpleNamespace(by_model={}, is_due=lambda: False)
     history = others.history()
     snapshots = Snapshots(
