@@ -24,7 +24,7 @@ from bench.support.job_clusters import cluster_of, run
 from idunno.ipc.control import Load, Run
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.worker.child.factory import ChildFactory
-from idunno.worker.hosting.runner import ProcessRole
+from idunno.worker.processes.runner import ProcessRole
 from idunno.worker.tasks.scorers import INLINE_BYTES_MAX
 
 DIGITS = Path(__file__).parents[2] / "examples" / "digits" / "digits.onnx"

@@ -53,7 +53,7 @@ from idunno.sdfs.core.block_id import Offload
 from idunno.wire.certificates import client_context, server_context
 from idunno.worker.child.factory import ChildFactory
 from idunno.worker.hosting.channels import ProcessChannels
-from idunno.worker.hosting.runner import RunnerFactory
+from idunno.worker.processes.runner import RunnerFactory
 
 DATA_THREADS = 4
 """Threads for blocks, hashing and everything else except the log. Two cores can hash while two

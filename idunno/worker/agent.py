@@ -68,11 +68,11 @@ from idunno.worker.hosting.loads import ROOM_S, ModelLoader
 from idunno.worker.hosting.model_code import ModelCode
 from idunno.worker.hosting.replays import PrepareReplay
 from idunno.worker.hosting.restarts import SettingsSource
-from idunno.worker.hosting.runner import RunnerFactory
+from idunno.worker.hosting.sleep import SleepWatch
 from idunno.worker.hosting.unloader import Unloader
-from idunno.worker.hosting.warm_runners import WarmRunners
 from idunno.worker.model_reports import ModelReports
-from idunno.worker.processes.sleep import SleepWatch
+from idunno.worker.processes.runner import RunnerFactory
+from idunno.worker.processes.warm_runners import WarmRunners
 from idunno.worker.scheduler_calls import CallScheduler, Retries
 from idunno.worker.storage.cache import BYTES_MAX, Cache
 from idunno.worker.storage.quick_loads import QuickLoads

@@ -15,8 +15,8 @@ from idunno.base.errors import Exhausted, IdunnoError, NoRoom, NotReady
 from idunno.models.signature import Signature
 from idunno.sandbox.host.limits import SizeLimit
 from idunno.worker.hosting.host import ModelHost
-from idunno.worker.hosting.runner import ModelDied, Runner
 from idunno.worker.processes.life_cycle import Process
+from idunno.worker.processes.runner import ModelDied, Runner
 
 log = logging.getLogger("idunno.worker")
 

@@ -32,8 +32,8 @@ from idunno.node.node import Node
 from idunno.node.platform import Platform
 from idunno.worker.core.process_spec import PLAIN_PROCESS, ProcessSpec
 from idunno.worker.hosting.channels import ProcessChannels
-from idunno.worker.hosting.runner import Runner
 from idunno.worker.processes.reasons import IDLE
+from idunno.worker.processes.runner import Runner
 from tests.simulation.fakes.disk import DiskView, SimDisk
 from tests.simulation.fakes.engines import Driver, Engine, image_of
 from tests.simulation.fakes.gateway import GatewayChild, SimGateway

@@ -33,7 +33,7 @@ from idunno.wire.calls import BODY_BYTES_ASSUMED, Call, Empty, Lane, Method, Rol
 from idunno.wire.fan_out import ask_all
 from idunno.worker.hosting.channels import ProcessChannel
 from idunno.worker.hosting.replays import VersionRefused
-from idunno.worker.hosting.runner import ModelDied, Runner
+from idunno.worker.processes.runner import ModelDied, Runner
 from idunno.worker.storage.signatures import StoredSignature
 
 ROWS: Final = 200

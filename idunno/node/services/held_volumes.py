@@ -21,8 +21,8 @@ from idunno.wire.calls import Call, Empty
 from idunno.worker.core.model_memory import Key
 from idunno.worker.core.process_spec import ProcessSpec
 from idunno.worker.discarded.sets import DiscardedSets
-from idunno.worker.hosting.runner import Runner
 from idunno.worker.hosting.volume_access import EndProcess, Spawn, VolumeAccess, VolumeBusy
+from idunno.worker.processes.runner import Runner
 
 if TYPE_CHECKING:
     from idunno.worker.volumes.held import HeldVolume

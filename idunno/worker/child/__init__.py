@@ -1,1 +1,1 @@
-"""The real child process of a model, which implements hosting/runner.py."""
+"""The real child process of a model, which implements processes/runner.py."""

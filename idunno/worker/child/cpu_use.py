@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from idunno.sandbox.child.container_usage import Usage
-from idunno.worker.hosting.runner import CpuTimes
+from idunno.worker.processes.runner import CpuTimes
 
 MEASURE_MIN_S: Final = 0.2
 """Minimum compute time to measure. The kernel counts CPU time in hundredths of a second."""

@@ -34,7 +34,7 @@ from idunno.ipc.patience import Patience
 from idunno.models.timeouts import how_to_raise
 from idunno.worker.child.process import ChildProcess
 from idunno.worker.child.responses import Responses, charged_s, error_of
-from idunno.worker.hosting.runner import NextTurn
+from idunno.worker.processes.runner import NextTurn
 
 log = logging.getLogger("idunno.worker")
 

@@ -11,7 +11,7 @@ from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.worker.child.runner import ChildRunner
 from idunno.worker.core.process_spec import PLAIN_PROCESS, ProcessSpec
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
-from idunno.worker.hosting.runner import Runner
+from idunno.worker.processes.runner import Runner
 
 
 class ChildFactory:

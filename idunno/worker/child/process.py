@@ -30,7 +30,7 @@ from idunno.worker.child.hang_watch import HangWatch
 from idunno.worker.child.online import OnlineRequests
 from idunno.worker.child.states import TRANSITIONS
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
-from idunno.worker.hosting.runner import ModelDied
+from idunno.worker.processes.runner import ModelDied
 from idunno.worker.stopping.stops import EXIT_S, ProcessStop
 
 log = logging.getLogger("idunno.worker")

@@ -10,7 +10,7 @@ from idunno.base.errors import DiskFailed, IdunnoError, InvalidArgument, ModelFa
 from idunno.base.text import one_line
 from idunno.ipc import control
 from idunno.ipc.control import Refused, Response
-from idunno.worker.hosting.runner import CodeFailed
+from idunno.worker.processes.runner import CodeFailed
 
 EXTENSION_MIN_S: Final = 0.01
 """A task's timeout is extended by the time spent on online requests, if it is at least this."""

@@ -1,7 +1,7 @@
 """Turns the agent's calls into messages to a model's process (runner/main.py), and shared files.
 
 Rule 1: the process is sandboxed (sandbox/host/). Callers name files by their own paths, and the
-        process gets them in its folder (shared_files.py).
+        process gets them in its folder (processes/shared_files.py).
 """
 
 from __future__ import annotations
@@ -59,8 +59,8 @@ from idunno.worker.child.exchange import IMPORT, LOAD, TASK, Exchange
 from idunno.worker.child.process import ChildProcess
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels, allocated_bytes
 from idunno.worker.hosting.own_folder import OwnFolder
-from idunno.worker.hosting.runner import CpuTimes, NextTurn, ProcessRole
-from idunno.worker.hosting.shared_files import SharedFiles
+from idunno.worker.processes.runner import CpuTimes, NextTurn, ProcessRole
+from idunno.worker.processes.shared_files import SharedFiles
 from idunno.worker.stopping.stated_times import load_timeout_s
 
 if TYPE_CHECKING:

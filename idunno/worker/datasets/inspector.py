@@ -10,7 +10,7 @@ from weakref import WeakValueDictionary
 
 from idunno.base.tasks import Tasks
 from idunno.ipc.control import Inspect, Inspected, UniteKept
-from idunno.worker.hosting.runner import Runner, RunnerFactory
+from idunno.worker.processes.runner import Runner, RunnerFactory
 
 INSPECT_S: Final = 900.0
 """Enough to count the rows of the largest compressed file."""

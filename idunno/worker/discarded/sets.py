@@ -30,7 +30,7 @@ from idunno.worker.discarded import folders
 from idunno.worker.discarded.folders import SetFolder
 from idunno.worker.discarded.records import Room, SetRecord, excess, forgotten, guardian_of, has_deployment
 from idunno.worker.hosting.own_folder import OwnFolder
-from idunno.worker.hosting.runner import Runner
+from idunno.worker.processes.runner import Runner
 from idunno.worker.storage.stored_files import on_disk
 
 log = logging.getLogger("idunno.worker")

@@ -18,7 +18,7 @@ from idunno.models.signature import Signature, call_timeout_s
 from idunno.scheduler.state.printed_lines import without_lines
 from idunno.worker.core.model_memory import Key
 from idunno.worker.hosting.loads import SetupFailure
-from idunno.worker.hosting.runner import Runner
+from idunno.worker.processes.runner import Runner
 
 RECORDS_MAX: Final = 3
 UNCALLED_MS: Final = 3_600_000

@@ -14,7 +14,7 @@ from idunno.base.tasks import outcome_of
 from idunno.models.signature import Signature, encode
 from idunno.scheduler.api.example_check import REQUEST_BYTES_MAX, STEP_BYTES_MAX, STEP_S, ExampleAnswer, ExampleStep
 from idunno.worker.hosting.replays import VersionRefused
-from idunno.worker.hosting.runner import Runner
+from idunno.worker.processes.runner import Runner
 
 STEPS_MAX: Final = 4
 """A client sends one at a time, but may repeat it through another node."""

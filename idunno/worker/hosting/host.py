@@ -4,7 +4,7 @@
 # Rule 1: A version that is set up but not loaded is *asleep*. A task or request wakes (loads) it.
 #         It gets more processes (core/cores.py) if memory allows and tasks or the scheduler
 #         (keeper.py) need them. It is asleep again when other models need the memory (loads.py), or
-#         it is idle (unloader.py, processes/sleep.py). Only polls tell the scheduler.
+#         it is idle (unloader.py, hosting/sleep.py). Only polls tell the scheduler.
 # Rule 2: A failure of the set-up is reported at once. After that, or a failure to restart, only a
 #         load makes the version ready.
 from __future__ import annotations
@@ -26,23 +26,23 @@ from idunno.sdfs.client.file_client import FileClient
 from idunno.worker.core.cores import Cores
 from idunno.worker.core.recent_cost import RecentCost
 from idunno.worker.hosting.host_tasks import HostTasks
+from idunno.worker.hosting.loading import ProcessLoads
 from idunno.worker.hosting.loads import ModelLoader
 from idunno.worker.hosting.model_code import LacksPython, ModelCode, Unresolvable
 from idunno.worker.hosting.process_queue import ProcessQueue
 from idunno.worker.hosting.recovery import Recovery
+from idunno.worker.hosting.replacer import Replacer
 from idunno.worker.hosting.replays import PrepareReplay, VersionRefused
 from idunno.worker.hosting.restarts import Restarts, SettingsSource
-from idunno.worker.hosting.runner import CodeFailed
 from idunno.worker.hosting.setup import FilesOf, VersionSetup
 from idunno.worker.hosting.starter import ProcessStarter
 from idunno.worker.hosting.states import SERVING_STATES, TRANSITIONS, next_state, wait_reason
-from idunno.worker.hosting.warm_runners import WarmRunners
 from idunno.worker.processes import reasons
 from idunno.worker.processes.life_cycle import Process, ProcessTable
-from idunno.worker.processes.loading import ProcessLoads
 from idunno.worker.processes.reasons import Reason
-from idunno.worker.processes.replacer import Replacer
+from idunno.worker.processes.runner import CodeFailed
 from idunno.worker.processes.threads import ProcessThreads
+from idunno.worker.processes.warm_runners import WarmRunners
 from idunno.worker.storage.cache import Cache
 from idunno.worker.storage.model_files import ModelFiles
 

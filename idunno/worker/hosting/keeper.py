@@ -17,8 +17,8 @@ from idunno.worker.core.held_model import Model
 from idunno.worker.core.model_memory import Key
 from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.loads import ModelLoader
+from idunno.worker.hosting.sleep import SleepWatch
 from idunno.worker.processes import reasons
-from idunno.worker.processes.sleep import SleepWatch
 
 CHECK_S: Final = 1.0
 IDLE_CHECK_S: Final = 10.0

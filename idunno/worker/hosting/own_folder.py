@@ -27,8 +27,8 @@ from idunno.sandbox.host import folders
 from idunno.sandbox.host.sandboxes import ContainerFiles, Sandbox
 from idunno.sandbox.volumes.changes import Change, change_of, most_telling
 from idunno.worker.core.reports import reported_in
-from idunno.worker.hosting.runner import Runner
-from idunno.worker.hosting.shared_files import OUTPUT
+from idunno.worker.processes.runner import Runner
+from idunno.worker.processes.shared_files import OUTPUT
 
 log = logging.getLogger("idunno.worker")
 

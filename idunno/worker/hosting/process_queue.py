@@ -11,9 +11,9 @@ from idunno.base.tasks import Tasks
 from idunno.models.signature import Signature
 from idunno.models.timeouts import LOAD_S
 from idunno.worker.hosting.loads import ModelLoader
-from idunno.worker.hosting.runner import Runner
 from idunno.worker.processes import reasons
 from idunno.worker.processes.life_cycle import Process
+from idunno.worker.processes.runner import Runner
 from idunno.worker.processes.threads import MEASURE_MS
 
 if TYPE_CHECKING:

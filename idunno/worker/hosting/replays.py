@@ -6,7 +6,7 @@ from typing import Protocol
 
 from idunno.base.errors import ModelFailed
 from idunno.models.signature import Signature
-from idunno.worker.hosting.runner import Runner
+from idunno.worker.processes.runner import Runner
 
 
 class VersionRefused(ModelFailed):

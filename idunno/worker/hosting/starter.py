@@ -25,11 +25,11 @@ from idunno.sandbox.host.port_claims import keyless_ports
 from idunno.worker.core.idle_models import PLAIN, Spare
 from idunno.worker.core.process_spec import NO_SETTINGS, PLAIN_PROCESS, ProcessSettings, ProcessSpec
 from idunno.worker.hosting.model_code import ModelCode
-from idunno.worker.hosting.runner import ModelDied, ProcessRole, Runner
 from idunno.worker.hosting.volume_access import VolumeAccess
-from idunno.worker.hosting.warm_runners import WarmRunners
 from idunno.worker.processes.life_cycle import Process
+from idunno.worker.processes.runner import ModelDied, ProcessRole, Runner
 from idunno.worker.processes.standby import Standby
+from idunno.worker.processes.warm_runners import WarmRunners
 from idunno.worker.storage.working_folder import COPIED_BYTES_MAX
 
 if TYPE_CHECKING:

@@ -13,8 +13,8 @@ from idunno.base.tasks import Tasks
 from idunno.worker.core.model_memory import Key
 from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.loads import ModelLoader
-from idunno.worker.hosting.warm_runners import WarmRunners
 from idunno.worker.processes.reasons import IDLE
+from idunno.worker.processes.warm_runners import WarmRunners
 
 CHECK_S: Final = 10.0
 """Online requests bypass the agent, so nothing tells it when a model has become idle."""

@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from idunno.base.errors import NotReady
 from idunno.worker.core.model_memory import Key
 from idunno.worker.core.process_spec import ProcessSpec
-from idunno.worker.hosting.runner import Runner
+from idunno.worker.processes.runner import Runner
 
 type EndProcess = Callable[[Runner], Awaitable[None]]
 type Spawn = Callable[[ProcessSpec], Awaitable[Runner]]

@@ -1,1 +1,1 @@
-"""The records of a worker's processes, and why they stop."""
+"""A model's processes, below the hosts: their interface and records, and why they stop."""

@@ -27,7 +27,7 @@ from idunno.worker.processes import reasons
 from idunno.worker.processes.reasons import Reason
 
 if TYPE_CHECKING:
-    from idunno.worker.hosting.runner import Runner
+    from idunno.worker.processes.runner import Runner
 
 log = logging.getLogger("idunno.worker")
 

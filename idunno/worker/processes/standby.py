@@ -21,7 +21,7 @@ from idunno.worker.processes import reasons
 from idunno.worker.processes.life_cycle import Process, ProcessTable
 
 if TYPE_CHECKING:
-    from idunno.worker.hosting.runner import Runner
+    from idunno.worker.processes.runner import Runner
 
 log = logging.getLogger("idunno.worker")
 

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from idunno.base.errors import ModelFailed
 from idunno.ipc.control import Run, TaskResult
 from idunno.worker.hosting.process_queue import ProcessQueue
-from idunno.worker.hosting.runner import ModelDied, NextTurn, Runner
+from idunno.worker.processes.runner import ModelDied, NextTurn, Runner
 
 PARTS: Final = 16
 """The number of parts into which a part with poison rows is split."""

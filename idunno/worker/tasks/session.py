@@ -17,7 +17,7 @@ from idunno.jobs.datasets.pieces import Scoring
 from idunno.models import plans
 from idunno.models.batching import IF_INDEPENDENT
 from idunno.worker.hosting.host import ModelHost
-from idunno.worker.hosting.runner import ModelDied
+from idunno.worker.processes.runner import ModelDied
 from idunno.worker.tasks.poison_rows import PoisonRows, Processes, run_task
 from idunno.worker.tasks.state import TaskState
 

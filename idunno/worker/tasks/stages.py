@@ -25,7 +25,7 @@ from idunno.models import options, plans
 from idunno.models.results import column_labels
 from idunno.models.signature import RULES, Signature, rules_of
 from idunno.scheduler.core.common.messages import PlanDone
-from idunno.worker.hosting.runner import ModelDied
+from idunno.worker.processes.runner import ModelDied
 from idunno.worker.tasks.poison_rows import PoisonRows
 from idunno.worker.tasks.scorers import FetchRows, Ranges, plan_report
 from idunno.worker.tasks.session import InputFile, ModelSession, open_session

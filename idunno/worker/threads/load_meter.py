@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from idunno.scheduler.core.common.messages import Demand
 from idunno.scheduler.core.placement.placement import HIGH_LOAD
-from idunno.worker.hosting.runner import CpuTimes
+from idunno.worker.processes.runner import CpuTimes
 
 PARALLEL_CORES: Final = 1.05
 """A process that uses more has threads that compute at once."""

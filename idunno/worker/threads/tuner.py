@@ -24,7 +24,7 @@ from idunno.worker.core.cores import Cores
 from idunno.worker.core.model_memory import Key
 from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.loads import ModelLoader
-from idunno.worker.hosting.runner import CpuTimes
+from idunno.worker.processes.runner import CpuTimes
 from idunno.worker.threads.load_meter import Load, LoadMeter
 from idunno.worker.threads.policy import BUSY_CORES, Period, ThreadPolicy
 

@@ -23,8 +23,8 @@ from idunno.coordinator.state_machine.state.registry import ERROR_MAX
 from idunno.sandbox.host.limits import DISK_RESERVE
 from idunno.worker.core.process_spec import ProcessSpec
 from idunno.worker.core.volume_quota import VolumeQuota
-from idunno.worker.hosting.runner import Runner
 from idunno.worker.hosting.volume_access import EndProcess, Spawn, VolumeBusy
+from idunno.worker.processes.runner import Runner
 from idunno.worker.storage.stored_files import on_disk
 from idunno.worker.volumes.copies import AtRest, Copies
 from idunno.worker.volumes.helper import helper_for

@@ -18,8 +18,8 @@ from idunno.sandbox.volumes.layout import VolumeMount
 from idunno.sandbox.volumes.pausing import Writers
 from idunno.worker.core.process_spec import ProcessSpec
 from idunno.worker.core.volume_quota import VolumeQuota
-from idunno.worker.hosting.runner import Runner
 from idunno.worker.hosting.volume_access import EndProcess, Spawn
+from idunno.worker.processes.runner import Runner
 from idunno.worker.storage.stored_files import on_disk
 from idunno.worker.volumes.helper import Helper, helper_for
 from idunno.worker.volumes.holding import Holding

@@ -19,7 +19,7 @@ from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.child import exchange, hold
 from idunno.worker.child.factory import ChildFactory
 from idunno.worker.core.cores import Cores
-from idunno.worker.hosting.warm_runners import WarmRunners
+from idunno.worker.processes.warm_runners import WarmRunners
 from tests.integration.gateway.web_site import WAIT, send_row, served
 from tests.support.worker import load_and_end, lone_starter, until
 from tests.unit.gateway.fake_replicas import Request, has_replica, invite

@@ -21,7 +21,7 @@ from idunno.models.kinds.launch import Launch
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.worker.child.factory import ChildFactory
 from idunno.worker.hosting.channels import ProcessChannels
-from idunno.worker.hosting.runner import ProcessRole
+from idunno.worker.processes.runner import ProcessRole
 from tests.integration.gateway.nodes import Nodes
 from tests.support.worker import until
 from tests.unit.gateway.fake_replicas import Request, has_replica, invite, world

@@ -26,7 +26,7 @@ from idunno.worker.child import exchange, hang_watch
 from idunno.worker.child.factory import ChildFactory
 from idunno.worker.child.runner import ChildRunner
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
-from idunno.worker.hosting.runner import ProcessRole
+from idunno.worker.processes.runner import ProcessRole
 from tests.support.samples.onnx_graphs import encoder
 from tests.support.worker import EXAMPLES, add_one, endless, npy, output_under_way, png, save_model, until
 

@@ -33,7 +33,7 @@ from idunno.worker.child import exchange
 from idunno.worker.child.factory import ChildFactory
 from idunno.worker.child.runner import ChildRunner
 from idunno.worker.hosting.own_folder import OwnFolder
-from idunno.worker.hosting.runner import ProcessRole
+from idunno.worker.processes.runner import ProcessRole
 from tests.support.worker import EXAMPLES, add_one, endless, labels, npy, output_under_way, png, until, zipped
 
 LIMIT_S = 20.0

@@ -24,7 +24,7 @@ from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.worker.child.factory import ChildFactory
 from idunno.worker.core.process_spec import Network, ProcessSpec
 from idunno.worker.hosting.channels import ProcessChannels
-from idunno.worker.hosting.runner import ProcessRole
+from idunno.worker.processes.runner import ProcessRole
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(confine.why_any_port()), reason=confine.why_any_port())]
 

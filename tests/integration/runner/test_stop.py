@@ -15,7 +15,7 @@ from idunno.models.kinds.launch import Launch, Start
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.worker.child.factory import ChildFactory
 from idunno.worker.hosting.channels import ProcessChannels
-from idunno.worker.hosting.runner import ProcessRole
+from idunno.worker.processes.runner import ProcessRole
 from tests.support.worker import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("forked_runners")]

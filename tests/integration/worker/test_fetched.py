@@ -25,7 +25,7 @@ from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.worker.child.factory import ChildFactory
 from idunno.worker.core.process_spec import Fetched
 from idunno.worker.hosting.channels import ProcessChannels
-from idunno.worker.hosting.runner import ProcessRole
+from idunno.worker.processes.runner import ProcessRole
 from idunno.worker.storage.fetched_view import FILES, LINKS, SMALL_BYTES
 from tests.support.samples.hub import Hub
 

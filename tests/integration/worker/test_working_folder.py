@@ -16,7 +16,7 @@ from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.child.factory import ChildFactory
 from idunno.worker.core.cores import Cores
-from idunno.worker.hosting.warm_runners import WarmRunners
+from idunno.worker.processes.warm_runners import WarmRunners
 from idunno.worker.storage import working_folder
 from tests.support.worker import load_and_end, lone_starter
 

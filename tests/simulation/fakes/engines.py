@@ -13,7 +13,7 @@ from idunno.models.hosted.devices import CUDA, Device, Gpu
 from idunno.models.signature import Signature
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.core.process_spec import ProcessSpec
-from idunno.worker.hosting.runner import ModelDied, ProcessRole
+from idunno.worker.processes.runner import ModelDied, ProcessRole
 from tests.simulation.fakes.models import ServingRunner, SimRunner
 
 CARD_BYTES = 24 * 10**9

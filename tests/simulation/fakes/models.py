@@ -41,7 +41,7 @@ from idunno.ipc.control import (
 from idunno.jobs.datasets.pieces import GROUPED, Layout, Scoring, TextRange, Types
 from idunno.models.signature import Signature
 from idunno.worker.hosting.channels import ProcessChannels
-from idunno.worker.hosting.runner import ModelDied, NextTurn, ProcessRole
+from idunno.worker.processes.runner import ModelDied, NextTurn, ProcessRole
 from tests.simulation.fakes.requests import SimChannel, answer_to
 
 READ_MAX = 1 << 30

@@ -10,7 +10,7 @@ from idunno.base.latency import Timing
 from idunno.base.tasks import is_set_within
 from idunno.ipc.control import Loaded, TaskResult
 from idunno.models.signature import Signature
-from idunno.worker.hosting.runner import ModelDied
+from idunno.worker.processes.runner import ModelDied
 from tests.simulation.worker.apps import MB, now_s
 
 DRAIN_S = 60.0

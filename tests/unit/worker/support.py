@@ -33,7 +33,7 @@ from idunno.scheduler.core.common.messages import (
 from idunno.wire.calls import Empty, Method
 from idunno.worker.agent import Agent, WorkerConfig
 from idunno.worker.core.process_spec import PLAIN_PROCESS, ProcessSpec
-from idunno.worker.hosting.runner import CpuTimes, ModelDied, ProcessRole, Runner, RunnerFactory
+from idunno.worker.processes.runner import CpuTimes, ModelDied, ProcessRole, Runner, RunnerFactory
 from tests.support.worker import MemoryFiles, assigned_models, rng, until
 
 ME = NodeId("00000000000000aa")

@@ -33,7 +33,7 @@ from idunno.sandbox.cards.hold import CardHold
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.wire.calls import Call, Empty, Method, Role
 from idunno.worker.core.process_spec import ProcessSpec
-from idunno.worker.hosting.runner import ProcessRole, RunnerFactory
+from idunno.worker.processes.runner import ProcessRole, RunnerFactory
 
 
 class OptedIn(msgspec.Struct, frozen=True):

@@ -13,7 +13,7 @@ from idunno.models.signature import ImagePreprocessing, Signature, TensorSpec
 from idunno.scheduler.api.replay import Replay, decode
 from idunno.worker.hosting.channels import ProcessChannels
 from idunno.worker.hosting.replays import VersionRefused
-from idunno.worker.hosting.runner import ModelDied
+from idunno.worker.processes.runner import ModelDied
 from tests.support.fake_cluster import node_context
 
 pytestmark = pytest.mark.virtual_time

@@ -8,7 +8,7 @@ import numpy
 import onnx
 import pytest
 
-from idunno.worker.hosting.shared_files import SharedFiles
+from idunno.worker.processes.shared_files import SharedFiles
 
 
 @pytest.mark.parametrize(("runs_code", "has_onnx"), [(True, True), (True, False), (False, True)])

@@ -7,7 +7,7 @@ import pytest
 from idunno.base.tasks import end
 from idunno.worker.core.idle_models import PLAIN
 from idunno.worker.core.process_spec import PLAIN_PROCESS
-from idunno.worker.hosting.warm_runners import WarmRunners
+from idunno.worker.processes.warm_runners import WarmRunners
 from tests.unit.worker.support import Processes
 
 

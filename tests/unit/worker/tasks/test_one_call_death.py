@@ -5,7 +5,7 @@ import pytest
 from idunno.ipc.control import Run
 from idunno.models import plans
 from idunno.models.batching import IF_INDEPENDENT
-from idunno.worker.hosting.runner import ModelDied
+from idunno.worker.processes.runner import ModelDied
 from idunno.worker.tasks.session import ModelSession
 
 

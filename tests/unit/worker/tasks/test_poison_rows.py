@@ -9,7 +9,7 @@ import pytest
 from idunno.base.errors import ModelFailed
 from idunno.base.latency import Timing
 from idunno.ipc.control import Run, TaskResult
-from idunno.worker.hosting.runner import ModelDied
+from idunno.worker.processes.runner import ModelDied
 from idunno.worker.tasks.poison_rows import PoisonRows, Processes, run_task
 
 LIMIT_S = 300.0

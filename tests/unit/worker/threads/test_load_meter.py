@@ -1,7 +1,7 @@
 import pytest
 
 from idunno.scheduler.core.common.messages import Demand
-from idunno.worker.hosting.runner import CpuTimes
+from idunno.worker.processes.runner import CpuTimes
 from idunno.worker.threads.load_meter import LoadMeter
 
 

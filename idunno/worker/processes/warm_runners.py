@@ -16,7 +16,7 @@ from idunno.ipc.start_slots import WaitForIdle, no_wait
 from idunno.sandbox.host.environment import Environment
 from idunno.worker.core.idle_models import PLAIN, Spare
 from idunno.worker.core.process_spec import ProcessSpec
-from idunno.worker.hosting.runner import Runner, RunnerFactory
+from idunno.worker.processes.runner import Runner, RunnerFactory
 
 log = logging.getLogger("idunno.worker")
 

@@ -16,7 +16,7 @@ from idunno.worker.processes.reasons import Reason
 if TYPE_CHECKING:
     from idunno.worker.hosting.host import ModelHost
     from idunno.worker.hosting.loads import ModelLoader
-    from idunno.worker.hosting.runner import Runner
+    from idunno.worker.processes.runner import Runner
 
 
 class Replacer:
