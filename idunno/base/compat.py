@@ -1,4 +1,4 @@
-"""What earlier releases have fixed: their numbers, and the wording of some errors.
+"""What earlier releases have fixed: the wording of some errors.
 
 Their messages and the log's records have no field for these causes, so nodes and clients of all
 releases recognise them by their words, which must not change.
@@ -20,27 +20,6 @@ WHEN_GONE: Final = "if too many voters are lost for good, see `idunno recover`"
 STRICT_REFUSAL: Final = "strict refuses it"
 ANSWERS_NONE: Final = ", so it does not take over"
 TIMED_OUT: Final = "it did not answer a request within"
-
-UNNUMBERED: Final = "0.1.0"
-"""What the releases up to 0.3.0 call themselves, in their nodes and backups."""
-_BY_MACHINE_VERSION: Final = {4: "0.1.0", 5: "0.2.0", 6: "0.3.0"}
-LAST_UNNUMBERED: Final = max(_BY_MACHINE_VERSION)
-"""In a cluster of this state machine version, only one of them can run."""
-
-
-def release_of(software: str, supports: int = 0, *, at_least: int = 0) -> str:
-    """The release that calls itself `software`.
-
-    `supports` is its newest state machine version, or 0 if that is unknown. Then `at_least` is one
-    that it must support, such as its cluster's, and the result may be a range.
-    """
-    if software != UNNUMBERED:
-        return software
-    if supports:
-        return _BY_MACHINE_VERSION.get(supports, software)
-    releases = [release for version, release in _BY_MACHINE_VERSION.items() if version >= at_least]
-    last = _BY_MACHINE_VERSION[LAST_UNNUMBERED]
-    return f"{releases[0]} to {last}" if len(releases) > 1 else last
 
 
 def with_bad_row(error: IdunnoError) -> IdunnoError:

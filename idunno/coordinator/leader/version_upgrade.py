@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from idunno.base.compat import release_of
 from idunno.base.errors import Conflict, IdunnoError
 from idunno.base.ids import NodeId
 from idunno.base.version import VERSION
@@ -93,8 +92,8 @@ class Upgrades:
 def _row(record: NodeRecord, response: Knows | IdunnoError, version: int, newest: int) -> UpgradeNode:
     if isinstance(response, IdunnoError):
         why = f"it does not respond ({response}): start it, or `idunno remove {record.name}`"
-        return UpgradeNode(record.name, record.node, release_of(record.software, at_least=version), 0, why)
-    why, release = response.problem, release_of(response.software, response.supports)
+        return UpgradeNode(record.name, record.node, record.software, 0, why)
+    why, release = response.problem, response.software
     if response.supports < newest:
         why = f"idunno {release} supports only state machine version {response.supports}: upgrade it and restart it"
     return UpgradeNode(record.name, record.node, release, response.supports, why)
