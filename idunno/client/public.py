@@ -183,27 +183,5 @@ from idunno.sdfs.core.api import (
 AsyncCluster = _api.Cluster
 AsyncJob = _api.Job
 
-# Names of earlier releases.
-ApplicationFigures = ApplicationStats
-ClockAnswer = ClockResponse
-DeleteAnswer = DeleteResponse
-EmptyTrashAnswer = EmptyTrashResponse
-ModelContract = ModelSignature
-NewHttpKeyAnswer = NewHttpKeyResponse
-NewTokenAnswer = NewTokenResponse
-PictureRule = ImagePreprocessing
-Port = TensorSpec
-PutAnswer = PutResponse
-Quality = Drift
-QualityDay = DriftDay
-RepairAnswer = RepairResponse
-RestoreAnswer = RestoreResponse
-ScrubAnswer = ScrubResponse
-StatusAnswer = StatusResponse
-StoreAnswer = StoreResponse
-UpgradeAnswer = UpgradeResponse
-VariantFigures = VariantStats
-WhereAnswer = WhereResponse
-
 if not _typing.TYPE_CHECKING:
     __all__ = [name for name in dir() if not name.startswith("_") and name != "annotations"]

@@ -170,7 +170,7 @@ def a_dropped_model_classifies_a_dropped_image(page, cluster, client, tmp_path):
 def a_day_that_differs_is_told(page, cluster, client):
     leave(page)  # or it would have the profiles read while they are changed
     # A slow task is run twice.
-    until(lambda: sum(day.rows for day in client.quality("digits").days) >= 1_799, "the rows of all nodes")
+    until(lambda: sum(day.rows for day in client.drift("digits").days) >= 1_799, "the rows of all nodes")
     for file in cluster.directory.glob("n*/quality/digits.msgpack"):  # as if that had been yesterday
         profiles = msgspec.msgpack.decode(file.read_bytes(), type=list[Profile])
         file.write_bytes(msgspec.msgpack.encode([msgspec.structs.replace(one, day=one.day - 1) for one in profiles]))

@@ -2,7 +2,6 @@
 from __future__ import annotations
 
 import ast
-import importlib
 import re
 import subprocess
 import sys
@@ -11,13 +10,10 @@ from graphlib import TopologicalSorter
 
 import pytest
 
-import idunno
 from idunno.client.api import Cluster
 from idunno.client.connection.base import Base
 from idunno.client.files.files import Files
 from idunno.client.groups import Client
-from idunno.features import MOVED
-from idunno.jobs.pipeline import Pipeline
 from idunno.sdfs.client.file_calls import FileCalls
 from tests.unit.source_files import TOP, imports, is_module, module_of, nodes
 
@@ -119,17 +115,6 @@ def test_the_engine_imports_no_feature() -> None:
     paths = [path for package in ENGINE for path in (TOP / package).rglob("*.py")]
     pluggable = tuple(f"idunno.{name}" for name in PLUGGABLE)
     assert [(path, module) for path in paths for module in imports(path) if module.startswith(pluggable)] == []
-
-
-def test_moved_modules_keep_their_released_paths() -> None:
-    modules = {name: importlib.import_module(f"idunno.features.{name}") for name in MOVED}
-    assert modules["pipelines.api"].Pipeline is Pipeline
-    assert modules["pipelines.api"].GET_PIPELINE.name == "job.pipeline"
-    assert modules["gpus.core.devices"].Device is idunno.Device
-    assert modules["canary.api"].CanaryRule is idunno.CanaryRule
-    assert importlib.import_module("idunno.features.datasets.api").DatasetInfo is idunno.DatasetInfo
-    old = {module.__name__ for module in modules.values()}
-    assert [path for path in TOP.rglob("*.py") if old & set(imports(path))] == []
 
 
 def test_clients_use_only_promised_calls() -> None:

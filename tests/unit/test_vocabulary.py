@@ -31,21 +31,16 @@ RELEASED = re.compile(
     r"""
       `[^`\n]*` | "[\w./-]+" | 'picture' | \[picture\]   # quoted as a name, key, flag or value
     | image[ ]processors? | \w*ImageProcessor\w* | \w*[Rr]equest_?[Pp]rocessor | _?PROCESSORS?\b  # of libraries
-    | \w+_rotten | \.rotten | set_aside | takes_pictures | application_figures | is_mending
-    | \w*(Contract|Figures|PictureRule)\b
+    | \w+_rotten | \.rotten | set_aside | takes_pictures | is_mending
     | [Qq]uestion[ -]?[Aa]nswering  # a task of models
     | -ffp-contract  # of C compilers
     """,
     re.VERBOSE,
 )
 DEFINE_ALIASES = {
-    "idunno/client/admin/operations.py": "mend",
-    "idunno/client/serving/signatures.py": "contract",
-    "idunno/client/sync.py": "contract",
     "idunno/features/watched_folder/api.py": "passed by",
     "idunno/features/dashboard/pages/views/models.js": "pictures",
     "idunno/models/configs.py": "processor",  # keys of Hugging Face
-    "idunno/models/kinds/interface.py": "contract",
     "idunno/models/batching.py": "made-up",
     "idunno/models/signature.py": "picture",
     "idunno/runner/interface/signature.py": "picture",
@@ -56,7 +51,6 @@ DEFINE_ALIASES = {
     "idunno/runtimes/python/jvm.py": "processor",  # an option of the JVM
     "idunno/sdfs/core/api.py": "rotten",
     "docs/integrations/hugging-face.md": "questions",
-    "docs/reference/python-api.md": "mend",
 }
 
 

@@ -48,11 +48,7 @@ passphrase_option: Final = click.option(
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option("--dry-run", is_flag=True, help="Only show what would be done and what would be lost.")
 @click.option(
-    "--again",
-    "--anew",
-    "again",
-    is_flag=True,
-    help="Discard a recovery that was prepared with other nodes and has not begun here.",
+    "--again", is_flag=True, help="Discard a recovery that was prepared with other nodes and has not begun here."
 )
 def recover(directories: tuple[str, ...], more: tuple[str, ...], yes: bool, dry_run: bool, again: bool) -> None:
     """Create a new cluster from the directories (DIR) of the stopped surviving nodes, after more
@@ -154,8 +150,6 @@ def _missing_access(response: dict[str, Any]) -> None:
         note(f"names that own something or were revoked cannot be taken: {some_of(reserved, SHOWN_MAX)}")
     if not commands:
         return
-    if named and response["machine_version"] < 7:  # it has no tokens for one name
-        commands.insert(0, "idunno upgrade")
     note("the old logins and HTTP keys are not valid here; once the cluster runs, create them again:")
     for line in commands[:SHOWN_MAX]:
         note(f"  {line}")

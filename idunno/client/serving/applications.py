@@ -113,8 +113,6 @@ class Applications(Base):
         found = await self.application(application) if isinstance(application, str) else application
         return await self._call(APPLICATION_STATS, ByApplication(found.name, found.trial))
 
-    application_figures = application_stats  # the name of earlier releases
-
     async def remove_application(self, name: str, *, told: Callable[[str], None] | None = None) -> None:
         """Remove an application, with its accuracy. Its models stay deployed.
 

@@ -168,8 +168,6 @@ class Signatures(Base):
         """
         await store_reference(self, model, table, version, exclude, told or log.warning)
 
-    contract, quality = signature, drift  # names of earlier releases
-
 
 async def stored_signature(client: Base, model: str, version: int, deadline: Deadline) -> Signature | None:
     """None if no worker has written it yet."""

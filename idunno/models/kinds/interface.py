@@ -15,13 +15,11 @@ from idunno.models.kinds.repositories import Choices, Repository, Selection
 from idunno.models.openai import Handler
 from idunno.models.signature import Column, Parameter, Signature, TensorSpec
 
-Form: TypeAlias = Literal["array", "arrays", "frame", "texts", "images", "pictures", "bytes", "values"]
+Form: TypeAlias = Literal["array", "arrays", "frame", "texts", "images", "bytes", "values"]
 """The type of a batch: a numpy array, a dict of arrays by input name, a pandas DataFrame, or a list
 of strings, Pillow images, bytes or JSON values."""
 ROW_WISE: Final = "its library works row by row"
 """`Predictor.independent` of a model that has only well-known library classes."""
-IMAGE_FORMS: Final[tuple[Form, ...]] = ("images", "pictures")
-"""The second is an alias, which plug-ins for earlier releases use."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,8 +55,8 @@ class Setup:
     entry: Path
     api: str = ""
     threads: int = 1
-    contract: Signature | None = None
-    """Stored by an earlier load; read it as `signature`. A Predictor may ignore it and `prove`."""
+    signature: Signature | None = None
+    """Stored by an earlier load. A Predictor may ignore it and `prove`."""
     prove: bool = True
     watchdog: Callable[[], AbstractContextManager[None]] = nullcontext
     """Around each call with synthetic inputs. It ends the process if the call takes too long."""
@@ -79,10 +77,6 @@ class Setup:
     """The health path of a web app."""
     variables: Mapping[str, str] = field(default_factory=dict, repr=False)
     """The variables and secrets for a container. Other models have theirs in `os.environ`."""
-
-    @property
-    def signature(self) -> Signature | None:
-        return self.contract
 
 
 @dataclass(frozen=True, slots=True)

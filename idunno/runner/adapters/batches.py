@@ -67,7 +67,7 @@ def batch_of(form: Form, specs: Sequence[TensorSpec], arrays: Mapping[str, Array
             return deepcopy(first.tolist())
         case "texts" | "bytes":
             return first.tolist()
-        case _:  # IMAGE_FORMS
+        case _:  # "images"
             return [decode(one, "RGB") if isinstance(one, bytes) else one.copy() for one in first]
 
 

@@ -20,7 +20,7 @@ from idunno.inputs.tables.frames import Frame
 from idunno.inputs.tensors.feeds import Group, origin_of
 from idunno.models import parameters
 from idunno.models.invocations import encode_error
-from idunno.models.kinds.interface import IMAGE_FORMS, ROW_WISE, Predictor, RowsRejected, Truncation
+from idunno.models.kinds.interface import ROW_WISE, Predictor, RowsRejected, Truncation
 from idunno.models.openai import INVOCATIONS, PREDICT, STREAM, Call, Handler, Reply, Steps, finish
 from idunno.models.signature import Signature
 from idunno.runner.adapters.batches import (
@@ -90,7 +90,7 @@ class PredictorModel(Model):
     def rows_max(self, signature: Signature) -> int:
         if self.predictor.stepwise:
             return stepwise.task_rows(signature)
-        rows = FILES_MAX if self.predictor.form in (*IMAGE_FORMS, "bytes") else super().rows_max(signature)
+        rows = FILES_MAX if self.predictor.form in ("images", "bytes") else super().rows_max(signature)
         is_table = self.predictor.fast is not None or self._restore is not None or self.predictor.form == "frame"
         return TABLE_ROWS_MAX if is_table and rows == ROWS_MAX else rows
 

@@ -17,7 +17,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.models import model_toml
 from idunno.models.batching import Mode, Reason
 from idunno.models.columns import listed
-from idunno.models.kinds.interface import IMAGE_FORMS, Predictor
+from idunno.models.kinds.interface import Predictor
 from idunno.models.parameters import CONTRIBUTION_KINDS
 from idunno.models.parts import Parts, TensorSpecParts
 from idunno.models.signature import (
@@ -42,7 +42,7 @@ DEFAULT_INPUTS: Final = {
     "array": TensorSpec("input", "float64", (None, None), 0, loose=True),
     "frame": TensorSpec("table", JSON, (None,), 0, "columns"),
     "texts": TensorSpec("text", TEXT, (None,), 0, "text"),
-    **dict.fromkeys(IMAGE_FORMS, TensorSpec(IMAGE, BYTES, (None,), 0, IMAGE)),
+    "images": TensorSpec(IMAGE, BYTES, (None,), 0, IMAGE),
     "bytes": TensorSpec("file", BYTES, (None,), 0, "file"),
     "values": TensorSpec("value", JSON, (None,), 0, "values"),
 }
@@ -174,7 +174,7 @@ def _inputs(predictor: Predictor, settings: Parts) -> list[TensorSpec]:
     form, known = predictor.form, list(predictor.inputs)
     if not known and form in DEFAULT_INPUTS:
         known = [DEFAULT_INPUTS[form]]
-    if form in (*IMAGE_FORMS, "bytes", "values") or (known and known[0].type == JSON):
+    if form in ("images", "bytes", "values") or (known and known[0].type == JSON):
         if form == "frame" and any(part.type or (part.name and len(settings.inputs) > 1) for part in settings.inputs):
             return _columns(known[0], settings)
         if len(settings.inputs) > 1 or any(part.type or part.shape is not None for part in settings.inputs):

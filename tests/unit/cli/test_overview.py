@@ -122,8 +122,3 @@ def test_an_unknown_short_option_names_the_long_one(idunno: Terminal) -> None:
     assert "try --web or --warm or --workers or --weight;" in idunno("deploy", "digits", "m.onnx", "-w", "2").error
     assert "write --" not in idunno("status", "-x").error
     assert "write --" in idunno("get", "-copy.txt", "local").error
-
-
-@pytest.mark.parametrize(("command", "flags"), [("clock", "--fix, --mend"), ("recover", "--again, --anew")])
-def test_a_renamed_flag_keeps_its_released_name(idunno: Terminal, command: str, flags: str) -> None:
-    assert flags in idunno.ok(command, "--help").out

@@ -67,13 +67,3 @@ def test_every_field_of_an_answer_has_a_public_name_too() -> None:
                 for part in parts(hint):
                     if isinstance(part, type) and issubclass(part, msgspec.Struct):
                         assert part in offered, f"{struct.__name__}: {part}"
-
-
-def test_names_of_earlier_releases_still_work() -> None:
-    assert (idunno.Quality, idunno.QualityDay) == (idunno.Drift, idunno.DriftDay)
-    assert (idunno.ApplicationFigures, idunno.VariantFigures) == (idunno.ApplicationStats, idunno.VariantStats)
-    for kind in (api.Cluster, sync.Cluster):
-        assert kind.quality is kind.drift
-        assert kind.contract is kind.signature
-        assert kind.application_figures is kind.application_stats
-        assert {"fix", "mend"} <= set(inspect.signature(kind.clock).parameters)

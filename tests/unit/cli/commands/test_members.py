@@ -159,6 +159,5 @@ def test_a_time_that_is_ahead_is_shown_and_set_back(idunno: Terminal) -> None:
     told = idunno.ok("clock")
     assert "the cluster's time is 2036-12-20" in told.out
     assert "3,650 days ahead" in told.err
-    assert "--yes" in idunno("clock", "--mend").err
-    for flag in ("--fix", "--mend"):
-        assert idunno.ok("clock", flag, "--yes", "--json").json["set_back"] is True
+    assert "--yes" in idunno("clock", "--fix").err
+    assert idunno.ok("clock", "--fix", "--yes", "--json").json["set_back"] is True

@@ -4,6 +4,8 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
+import pickle
+from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -103,7 +105,7 @@ def test_models_that_need_their_rows_together_are_told_from_those_run_row_by_row
 
 
 def backend(answer):
-    """It answers with `answer(rows)`, and fails in the words of release 0.4.0."""
+    """It answers with `answer(rows)`, and fails as a process that names only the first bad row."""
 
     def send(plan, content, kind, tensors):
         try:
@@ -248,3 +250,10 @@ def test_the_request_timeout_of_the_settings_wins(setting, expected, monkeypatch
     cluster = SimpleNamespace(_deadline=lambda: None)
     made = asyncio.run(requests.make_plan(cluster, "m", 1, NO_OPTIONS, "fail", False, 300))
     assert made.signature.timeout_s == expected
+
+
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
+def test_a_predictor_that_a_release_has_pickled_opens(release):
+    predictor = pickle.loads((Path(__file__).parent / "data" / f"predictor-{release}.pickle").read_bytes())
+    assert (predictor.model, predictor.version, predictor.execution) == ("m", 2, "")
+    assert predictor._plan.signature.inputs == (TensorSpec("x", "float32", (None, 3), 0),)
