@@ -1,7 +1,6 @@
-# Bounds for text that comes from elsewhere, such as the error message of a model.
+# Text that comes from elsewhere: bounds for a model's error message, and the decoding of documents.
 from __future__ import annotations
 
-import codecs
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -57,9 +56,12 @@ def some_of(names: Sequence[str], most: int = 6) -> str:
     return ", ".join(names[:most]) + more
 
 
-def document_text(content: bytes) -> str:
-    """A text file as editors save it. Raises UnicodeDecodeError."""
-    return content.decode("utf-16" if content[:2] in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE) else "utf-8-sig")
+def document_text(content: bytes, errors: str = "strict") -> str:
+    """A text file as editors and shells save it: UTF-8, UTF-16 or UTF-32, with or without a byte
+    order mark. Every document that people write is decoded here. Raises UnicodeDecodeError."""
+    import json  # most programs that import this module read no document
+
+    return content.decode(json.detect_encoding(content), errors)
 
 
 def sentence(text: str) -> str:

@@ -17,6 +17,7 @@ from typing import Annotated, Any, Final, TypeAlias, get_type_hints
 import msgspec
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.text import document_text
 from idunno.base.toml_writer import toml_value
 from idunno.models.batching import Mode
 from idunno.models.configs import PRESETS
@@ -199,7 +200,7 @@ _SOLE_INPUT_KEYS: Final = ("batch_axis", "columns", "meaning", "type", "shape")
 def read(content: bytes) -> Parts:
     """Raises InvalidArgument."""
     try:
-        table = tomllib.loads(content.decode("utf-8-sig").replace("\r\n", "\n"))
+        table = tomllib.loads(document_text(content).replace("\r\n", "\n"))
     except UnicodeDecodeError as error:
         line = content[: error.start].count(b"\n") + 1
         raise InvalidArgument(f"{NAME}: line {line} is not UTF-8: save the file as UTF-8") from None

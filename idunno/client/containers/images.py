@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.base.tasks import in_thread
-from idunno.base.text import one_line
+from idunno.base.text import document_text, one_line
 from idunno.client.connection.base import Deadline
 from idunno.client.containers.engine import PODMAN, SILENCE_S, BuiltImages, Engine, find_engine
 from idunno.client.containers.podman_dockerfile import for_podman
@@ -162,7 +162,7 @@ def linux_architecture(platform: str) -> str:
 
 
 def _adapt_to_podman(dockerfile: Path, build: Build) -> None:
-    text = for_podman(dockerfile.read_bytes().decode(), build.inputs.arguments, build.context)
+    text = for_podman(document_text(dockerfile.read_bytes()), build.inputs.arguments, build.context)
     dockerfile.write_bytes(text.encode())
 
 

@@ -17,6 +17,7 @@ import msgspec
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import APPLICATION_PREFIX, check_label
+from idunno.base.text import document_text
 from idunno.base.toml_writer import toml_key, toml_value
 from idunno.client.serving.stage_notation import read_stage, stage_text
 from idunno.features.accuracy.api import Tracking
@@ -204,8 +205,7 @@ class ClusterFile(msgspec.Struct, frozen=True):
 def read(content: bytes) -> ClusterFile:
     """Raises InvalidArgument."""
     try:
-        text = content.decode("utf-16" if content[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
-        given = tomllib.loads(text)
+        given = tomllib.loads(document_text(content))
     except UnicodeDecodeError as error:
         line = content[: error.start].count(b"\n") + 1
         raise InvalidArgument(f"line {line} is not UTF-8: save the file as UTF-8") from None

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from idunno.base.errors import IdunnoError, InvalidArgument
+from idunno.base.text import document_text
 from idunno.cli.common.chunks import ChunkPrinter
 from idunno.cli.common.options import MODEL, Section, command, settings
 from idunno.cli.common.running import note, report, result, usage, work
@@ -118,7 +119,7 @@ def _piped() -> str:
     if len(content) > INPUT_BYTES_MAX:
         raise usage(f"standard input has more than {INPUT_BYTES_MAX >> 20} MiB")
     try:
-        return content.decode("utf-16" if content[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
+        return document_text(content)
     except UnicodeDecodeError as error:
         raise usage(f"standard input is not UTF-8 text: {error}") from None
 

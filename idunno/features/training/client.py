@@ -21,7 +21,7 @@ from idunno.base.errors import (
     PermissionDenied,
 )
 from idunno.base.ids import begun_by, check_label
-from idunno.base.text import some_of
+from idunno.base.text import document_text, some_of
 from idunno.client.connection.base import TRANSFER_S, Base, new_request
 from idunno.client.serving.model_files import confirm_taking, discard_model, put_model
 from idunno.features.config.client import config_for_deploy
@@ -187,7 +187,9 @@ def _with_python(files: list[ModelFile], script: Path, python: str) -> list[Mode
 
     has_packages = any(file.name == requirements_txt.NAME for file in files)
     beside = (path for path in map(script.with_name, pythons.PATTERNS) if has_packages and path.is_file())
-    declared = {path.name: pythons.declared_in(path.name, path.read_text("utf-8-sig", "replace")) for path in beside}
+    declared = {
+        path.name: pythons.declared_in(path.name, document_text(path.read_bytes(), "replace")) for path in beside
+    }
     return with_choice(files, choice_for(python, files, declared))
 
 

@@ -7,13 +7,13 @@
 # Rule 3: constraints are lines of the same file, because its content alone names an environment.
 from __future__ import annotations
 
-import codecs
 import platform
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.text import document_text
 from idunno.models.findings import Gain, Refusal
 from idunno.models.known.pythons import latest_release
 
@@ -151,9 +151,7 @@ def are_installed(lines: list[str]) -> bool:
 def _text(content: bytes) -> str:
     if len(content) > BYTES_MAX:
         raise InvalidArgument(f"{NAME} has more than {BYTES_MAX:,} bytes")
-    # PowerShell writes UTF-16. Invalid UTF-8 is harmless in a comment, and refused elsewhere.
-    is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return content.decode("utf-16" if is_wide else "utf-8-sig", "replace")
+    return document_text(content, "replace")  # an invalid byte is harmless in a comment, and refused elsewhere
 
 
 def _requirement(line: str, number: int) -> str:

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.text import document_text
 from idunno.models.columns import listed
 from idunno.models.requirements import CONSTRAINT, NAME, applies, read_requirements, wheel_of
 
@@ -37,7 +38,7 @@ def name_of(requirement: str) -> str:
 
 def lines_of(content: bytes) -> list[str]:
     """The lines of a requirements.txt, without comments."""
-    text = content.decode("utf-16" if content[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig", "replace")
+    text = document_text(content, "replace")
     # Comments go first: a backslash at the end of one continues nothing.
     bare = "".join(re.sub(r"(^|\s)#.*", "", line).rstrip() + "\n" for line in text.splitlines())
     return list(filter(None, map(str.strip, bare.replace("\\\n", " ").splitlines())))

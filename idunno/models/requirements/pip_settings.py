@@ -8,10 +8,12 @@ import configparser
 import os
 import sys
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.text import document_text
 
 INDEXES: Final = ("index-url", "extra-index-url")
 WITH_FILES: Final = (*INDEXES, "find-links", "cert", "client-cert", "constraint")
@@ -70,7 +72,8 @@ def _configured(files: list[str], whose: str) -> list[tuple[str, str]]:
     parser = configparser.RawConfigParser()
     for file in files:
         try:
-            parser.read(file, encoding="utf-8-sig")
+            with suppress(OSError), open(file, "rb") as opened:  # pip skips a file that it cannot open
+                parser.read_string(document_text(opened.read()))
         except (configparser.Error, UnicodeDecodeError):  # its text would quote a line, and so a password
             raise InvalidArgument(f"{whose} {file} is not a valid pip configuration: see `pip config list`") from None
     return [one for part in ("global", "install", "download") if part in parser for one in parser.items(part)]

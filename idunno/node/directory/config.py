@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_label
 from idunno.base.ids import parse_address as parse_address
+from idunno.base.text import document_text
 from idunno.base.toml_writer import toml_value
 from idunno.features.gpus.core.settings import GpuSettings, parse_settings
 from idunno.gateway.http.cors import parse_origins
@@ -313,7 +314,7 @@ def load_config(directory: Path) -> NodeConfig:
     """Read `node.toml`. Raises InvalidArgument, which names the file and the field."""
     path = directory / CONFIG_FILE
     try:
-        raw = _parse(path.read_text(encoding="utf-8"))
+        raw = _parse(document_text(path.read_bytes()))
     except FileNotFoundError:
         raise no_node(directory) from None
     except (tomllib.TOMLDecodeError, UnicodeDecodeError, InvalidArgument) as error:
@@ -342,7 +343,7 @@ def load_config(directory: Path) -> NodeConfig:
 def change_setting(directory: Path, name: str, value: str) -> None:
     """Set one field of a valid `node.toml`, and leave its other lines as they are."""
     path = directory / CONFIG_FILE
-    lines = path.read_text(encoding="utf-8").splitlines()
+    lines = document_text(path.read_bytes()).splitlines()
     first = next((at for at, line in enumerate(lines) if re.match(rf"""\s*["']?{name}["']?\s*=""", line)), len(lines))
     end = next((at for at in range(first + 1, len(lines)) if _is_toml(lines[first:at])), len(lines))
     lines[first:end] = [f"{name} = {toml_value(value)}"]  # a list may have had several lines

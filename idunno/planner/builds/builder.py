@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from idunno.base.errors import InvalidArgument
-from idunno.base.text import some_of
+from idunno.base.text import document_text, some_of
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.planner.compose.values import Unreadable
 from idunno.planner.projects.apps import ASIDE
@@ -79,7 +79,7 @@ def is_built_from(place: Path, dockerfile: str) -> bool:
         try:
             services = Loader(place, {}).project([file.name]).services.values()
         except Unreadable:
-            if posixpath.dirname(dockerfile) in file.read_text(errors="replace"):
+            if posixpath.dirname(dockerfile) in document_text(file.read_bytes(), "replace"):
                 return True  # its plan reports the error
             continue
         if any(one.build and one.build.dockerfile.text == dockerfile for one in services):

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from idunno.base.text import document_text
 from idunno.planner.builds.builder import builder_of, is_built_from
 from idunno.planner.projects.folder import Folder, parents
 from idunno.planner.starts.recipes import Recipe, of_all_stages
@@ -78,7 +79,7 @@ def project_with(dockerfile: Path) -> Path:
         name = Path(os.path.relpath(dockerfile, place)).as_posix()
         if is_built_from(place, name):
             return place
-    recipe = of_all_stages(dockerfile.name, dockerfile.read_text(errors="replace"))
+    recipe = of_all_stages(dockerfile.name, document_text(dockerfile.read_bytes(), "replace").replace("\r\n", "\n"))
     return max(places, key=lambda place: _fit(place, recipe))
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
-from idunno.base.text import one_line, some_of
+from idunno.base.text import document_text, one_line, some_of
 from idunno.models.findings import Finding, Kind
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.releases import preferences_for, saved_releases
@@ -224,7 +224,8 @@ def _add_local_for_tool(project: Project, listing: Listing, one: Listed, file: P
 
 def _add_conda_packages(project: Project, pip: PipList, file: Path) -> None:
     """Only well-known names mean the same on PyPI."""
-    text = re.split(r"(?m)^\w", "\n" + file.read_text(errors="replace").partition("dependencies:")[2])[0]
+    rest = document_text(file.read_bytes(), "replace").partition("dependencies:")[2]
+    text = re.split(r"(?m)^\w", "\n" + rest)[0]
     known = {name: name for name in (*MODULES.values(), *libraries.SERVERS.values())} | _OF_CONDA
     taken, missing = {"python", "pip", *map(name_of, pip.lines)}, []
     for name, version in re.findall(r"(?m)^ *- +(?:[\w-]+::)?(\w[\w.-]*)(?:=+(\d+(?:\.\d+)*))?", text):

@@ -7,6 +7,7 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
+from idunno.base.text import document_text
 from idunno.planner.packages.selection import MAIN, Selection
 
 FILES: Final = {
@@ -36,7 +37,7 @@ def tool_of(file: Path) -> str:
         return next((tool for tool, names in FILES.items() if file.name in names), "")
     if file.with_name("pdm.lock").is_file():
         return "pdm"
-    text = file.read_text(errors="replace")
+    text = document_text(file.read_bytes(), "replace")
     return next((tool for tool, sign in _SECTIONS.items() if re.search(sign, text)), "")
 
 

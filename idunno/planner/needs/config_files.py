@@ -9,6 +9,8 @@ from collections import deque
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from idunno.base.text import document_text
+
 SUFFIXES: Final = (".yaml", ".yml", ".json", ".toml", ".ini", ".cfg")
 FILES_MAX: Final = 8
 BYTES_MAX: Final = 32 * 1024
@@ -47,7 +49,7 @@ def _content(path: Path) -> object:
     try:
         if path.stat().st_size > BYTES_MAX:
             return None
-        text = path.read_text("utf-8-sig")
+        text = document_text(path.read_bytes())
         if path.suffix in (".ini", ".cfg"):
             parser = configparser.RawConfigParser()
             parser.read_string(text)

@@ -20,7 +20,7 @@ import msgspec
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_file_name
-from idunno.base.text import some_of
+from idunno.base.text import document_text, some_of
 from idunno.base.version import NODE_PYTHON
 from idunno.models import model_toml
 from idunno.models.configs import PRESETS
@@ -78,7 +78,7 @@ def _with_image(found: FoundModel, preset: str) -> FoundModel:
     if preset not in PRESETS or found.run_files.toml.image:
         raise InvalidArgument(f"--option image takes {', '.join(PRESETS)}, for a model whose .toml file has no image")
     own = [file for file in found.files if file.name == model_toml.NAME]
-    texts = [(file.path.read_bytes() if file.path else file.content).decode("utf-8-sig") for file in own]
+    texts = [document_text(file.path.read_bytes() if file.path else file.content) for file in own]
     toml = made_file(model_toml.NAME, "".join([f'image = "{preset}"\n', *texts]).encode())
     return replace(found, files=[*(file for file in found.files if file not in own), toml])
 
@@ -437,9 +437,8 @@ def _without_private_files(
         if folder is None:  # a single file takes along only what it names
             return files
         given = [*values, *toml.env.values(), *options.variables.values()]
-        given += (
-            [options.env_file.read_text(errors="ignore")] if options.env_file and options.env_file.is_file() else []
-        )
+        if options.env_file and options.env_file.is_file():
+            given.append(document_text(options.env_file.read_bytes(), "ignore"))
         used = used_files(paths, [entry], set(files))
         return {*used, *options.kept_files, *sending.named_files(folder, list(trees), code, given)}
 

@@ -15,6 +15,7 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from idunno.base.text import document_text
 from idunno.models.hosted.companions import is_duckdb
 from idunno.models.kinds.contents import head
 from idunno.models.kinds.ignore_file import IgnoreFile
@@ -124,7 +125,7 @@ def _valid_lines(folder: Path) -> Iterator[str]:
     from pathspec import GitIgnoreSpec
 
     for path in filter(Path.is_file, (folder / ".git/info/exclude", folder / ".gitignore")):
-        for line in path.read_text("utf-8-sig", errors="replace").splitlines():
+        for line in document_text(path.read_bytes(), "replace").splitlines():
             with suppress(ValueError, re.error):
                 GitIgnoreSpec.from_lines([line])
                 yield line

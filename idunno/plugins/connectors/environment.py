@@ -5,6 +5,7 @@ import os
 from pathlib import Path
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.text import document_text
 from idunno.features.streams.core.addresses import Address
 
 
@@ -32,7 +33,7 @@ def read_environment(address: Address, usual: dict[str, str | None]) -> dict[str
 def read_file(path: str, variable: str) -> str:
     """The error omits the path, which may be a secret in the wrong variable."""
     try:
-        return Path(path).read_text("utf-8-sig")
+        return document_text(Path(path).read_bytes())
     except OSError as error:
         raise InvalidArgument(f"cannot read the file that {variable} names: {error.strerror}") from None
     except UnicodeDecodeError:

@@ -15,6 +15,7 @@ from unicodedata import normalize
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument, ModelFailed
+from idunno.base.text import document_text
 from idunno.inputs.images.preprocessing import default_rule, settle
 from idunno.models import model_toml
 from idunno.models.batching import BatchPolicy, Mode, Reason
@@ -404,6 +405,6 @@ def _read_labels(name: str, files: Mapping[str, bytes]) -> tuple[str, ...]:
     if name not in files:
         raise InvalidArgument(f"{model_toml.NAME}: the model's folder has no file {name} with labels")
     try:
-        return tuple(line.strip() for line in files[name].decode("utf-8-sig").rstrip().splitlines())
+        return tuple(line.strip() for line in document_text(files[name]).rstrip().splitlines())
     except UnicodeDecodeError:
         raise InvalidArgument(f"{name} is not UTF-8: save it as UTF-8") from None

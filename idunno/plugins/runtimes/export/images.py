@@ -21,6 +21,7 @@ import transformers
 from PIL import Image
 
 from idunno.base.errors import ModelFailed
+from idunno.base.text import document_text
 from idunno.base.toml_writer import toml_value
 from idunno.inputs.images.preprocessing import preprocess
 from idunno.models import configs, model_toml
@@ -148,4 +149,4 @@ def _model_toml(given: Path, labels: list[str], top_k: int) -> str:
     own, path = model_toml.of_folder(given), given / model_toml.NAME
     lines = [] if own.labels or own.labels_file else [f"labels = {toml_value(labels)}"]
     lines += [f"top_k = {top_k}"] if own.top_k is None else []
-    return "\n".join([*lines, path.read_text(encoding="utf-8-sig") if path.exists() else ""])
+    return "\n".join([*lines, document_text(path.read_bytes()) if path.exists() else ""])

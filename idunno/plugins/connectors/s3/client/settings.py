@@ -21,6 +21,7 @@ from urllib.parse import urlsplit
 from idunno.base.errors import InvalidArgument
 from idunno.base.installing.certificates import trusted_ca_file
 from idunno.base.installing.python import extra_command
+from idunno.base.text import document_text
 
 if TYPE_CHECKING:
     from idunno.plugins.connectors.s3.client.temporary_credentials import TemporaryCredentials
@@ -162,7 +163,7 @@ def _profile(name: str, given: Mapping[str, str]) -> dict[str, str]:
 def _sections(path: str) -> dict[str, dict[str, str]]:
     parser = configparser.RawConfigParser()
     try:
-        parser.read_string(Path(path).expanduser().read_text(encoding="utf-8-sig"))
+        parser.read_string(document_text(Path(path).expanduser().read_bytes()))
     except FileNotFoundError, NotADirectoryError:
         return {}
     except OSError as error:
