@@ -158,13 +158,12 @@ def models(name: str | None, as_toml: bool) -> None:
 
 async def _models(cluster: Cluster) -> tuple[list[ModelInfo], dict[str, Footprint], Exception | None]:
     from idunno.cli.common.quorum import QuorumLost, with_quorum
-    from idunno.features.footprints import cli as footprints
 
     try:
         rows = await with_quorum(cluster, cluster.models())
     except QuorumLost as error:
         return await cluster.models(own=True), {}, error
-    return rows, await footprints.known(cluster), None
+    return rows, await cluster.footprints(), None
 
 
 def _serving(info: ModelInfo) -> list[str]:

@@ -24,7 +24,6 @@ from idunno.client.serving.signatures import (
     ModelSignature,
     could_merge,
     in_one_call,
-    known_process_ends,
     parts_of,
 )
 from idunno.client.serving.stored import container_of
@@ -105,8 +104,8 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         warnings += map(Finding.plain, () if config.ephemeral else set_lines(found.model, sets))
         unopened: list[str] = []
         await warn_of_unopened_gpus(cluster, info, unopened.append)
-        why, ended = _why_not_serving(info), await known_process_ends(cluster, info)
-        footprint = (await footprints.known(cluster, found.model)).get(found.model)
+        why, ended = _why_not_serving(info), await cluster.process_ends(info.model)
+        footprint = (await cluster.footprints(found.model)).get(found.model)
         page = [
             *_heading(found, info, why),
             *_page(found, mismatched, [*urls.links, *urls.advice], parts),

@@ -17,7 +17,7 @@ from idunno.features.config.client import config_of
 from idunno.features.config.client.methods import change_config
 from idunno.features.domain.client import hosts_of
 from idunno.features.secrets.client.deploying import check_has_secrets
-from idunno.models.hosted.config import ModelConfig, checked, entries, joined, lacking_in, version_needed
+from idunno.models.hosted.config import ModelConfig, checked, entries, joined, lacking_in
 from idunno.models.hosted.replication import flag_against_sleep
 from idunno.planner.runs.supplied import names_in
 from idunno.scheduler.api.applications import StoredModel
@@ -26,10 +26,9 @@ from idunno.scheduler.api.applications import StoredModel
 async def config_step(
     client: Base, model: str, wanted: ModelConfig | None, stored: StoredModel | None, *, precedes_deploy: bool
 ) -> Step | None:
-    """None without a table, or if the name has these settings. Raises Incompatible, NotFound."""
+    """None without a table, or if the name has these settings. Raises NotFound."""
     if wanted is None or wanted == (current := await config_of(client, model)):
         return None
-    await client._check_upgraded(*version_needed(wanted))
     if wanted.public:
         checked(wanted, has_domain=bool((await hosts_of(client, model)).domain))
     may_have_image = precedes_deploy or (stored is not None and stored.container)

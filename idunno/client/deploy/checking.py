@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from idunno.base.errors import Incompatible, InvalidArgument, ModelFailed
+from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.base.ids import check_label
 from idunno.base.text import some_of
 from idunno.client.connection.base import Base
@@ -90,10 +90,7 @@ async def _check_fetch(client: Base, request: DeployRequest) -> Earlier | None:
 
 
 async def port_refusals(client: Base, request: DeployRequest) -> PortRefusals:
-    try:
-        return await client._call(CHECK_PORTS, CheckPorts(request.model, request.needs))
-    except Incompatible:  # before 0.7.0, only the workers refuse a version
-        return PortRefusals()
+    return await client._call(CHECK_PORTS, CheckPorts(request.model, request.needs))
 
 
 async def check_ports(client: Base, request: DeployRequest, config: ModelConfig, found: FoundModel, hint: Hint) -> None:

@@ -20,16 +20,14 @@ from idunno.features.config.client.lasting import with_settings
 from idunno.features.machines import client as machines
 from idunno.features.replicas import client as replicas
 from idunno.features.secrets.client.deploying import check_variables
-from idunno.models.findings import Finding
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import WITH_OWN_STEPS, FoundModel, kind
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.ignore_file import IGNORE
-from idunno.models.kinds.launch import GivenOptions, Start, entry_in
+from idunno.models.kinds.launch import GivenOptions, entry_in
 from idunno.models.requirements.python_choice import CHOICE_SINCE
-from idunno.planner.compat import is_told_by_sentence
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.runs.spec import RecordedFlags, RunSpec, run_spec
 from idunno.planner.runs.supplied import unsupplied
@@ -79,16 +77,16 @@ async def plan_version(client: Base, request: DeployRequest, checked: Checked, s
         await asyncio.to_thread(check_keeps_kind, serving.runtime, found, source.project)
     stored = {file.path for file in serving.files} if serving is not None else set()
     await asyncio.to_thread(check_hides_secrets, found, stored, spec.config)
-    choice = await replicas.choice_in_cluster(client, spec, is_declared=source.is_declared)
+    choice = replicas.choice_for(spec)
     if serving is not None and serving.runtime == WEB and spec.runtime != WEB:
         warning = (
             f"warning: {request.model} is a web app, and becomes a model of kind {spec.runtime}, without its routes"
         )
         found = replace(found, notes=[*found.notes, warning])
-    given = await asyncio.to_thread(_given_options, source, request.api)
-    found = with_given(found, given)
+    found = with_given(found, await asyncio.to_thread(_given_options, source, request.api))
     if (start := spec.launch.start) is not None:
-        found = with_differences(found, start.differences, _stored_findings(source, start, given))
+        findings = [one.public for one in source.found.findings if str(one.public) in start.differences]
+        found = with_differences(found, start.differences, findings)
     settings: ModelConfig | None = None
     if not source.is_declared:
         project = replace(source.project, model=request.model)
@@ -120,15 +118,7 @@ def _given_options(source: Source, api: str) -> GivenOptions | None:
     content = next((file.content for file in source.found.files if file.name == ENTRY), b"")
     if not is_app and given == GivenOptions() and not entry_in(content or b"{}").given_api:
         return None
-    # `apply` of release 0.6.0 takes a record for a change of the files.
-    return None if source.is_declared and given == GivenOptions() else given
-
-
-def _stored_findings(source: Source, start: Start, given: GivenOptions | None) -> list[Finding]:
-    """The version's differences as data, unless only that would make `apply` of 0.6.0 redeploy."""
-    findings = [one.public for one in source.found.findings if str(one.public) in start.differences]
-    has_old_bytes = given is None and source.found.image is None
-    return [] if has_old_bytes and all(map(is_told_by_sentence, findings)) else findings
+    return given
 
 
 def _name_in_project(file: Path, deployed: Path) -> str:

@@ -20,12 +20,12 @@ from idunno.client.serving.signatures import deploy_notices, stored_signature, v
 from idunno.features.gpus.client import warn_of_unopened_gpus
 from idunno.features.machines import client as machines
 from idunno.features.refusals.client import refusals_of
-from idunno.features.replay.core import breaks_callers, in_words, needs_warning
+from idunno.features.replay.core import in_words, needs_warning
 from idunno.models.findings import Finding, Gain, Kind
 from idunno.models.hosted.config import keeps_files
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel, kind, upstream
-from idunno.models.kinds.launch import START_SINCE, Start
+from idunno.models.kinds.launch import Start
 from idunno.models.requirements.python_choice import ANY_PYTHON, CHOICE_SINCE
 from idunno.models.signature import Signature, takes_raw
 from idunno.planner.runs.spec import RunSpec
@@ -68,7 +68,7 @@ async def report_version(
         if old is not None and old.source == signature.source and (text := _leftover_notice(info, old, plan.spec)):
             listener.warn(text)
     if not plan.spec.config.volumes:  # a replay would write to them
-        _report_replay(info, before, plan.request.must_answer, listener)
+        _report_replay(info, before, listener)
     is_tried = plan.source.checks or IS_TRIAL.get()  # a trial sends its request next
     if not is_tried and (text := _untried_notice(info, signature, plan.spec)):
         listener.inform(_health_notice(info, plan.spec) or text)
@@ -107,7 +107,7 @@ def report_signature(plan: VersionPlan, signature: Signature, listener: Listener
             listener.found(Finding.outside_container(Gain.PYTHON, text))
 
 
-def _report_replay(info: ModelInfo, predecessor: int, must_answer: bool, listener: Listener) -> None:
+def _report_replay(info: ModelInfo, predecessor: int, listener: Listener) -> None:
     if info.replay is None:
         if predecessor:
             listener.warn(f"version {info.version} was not tried on real rows: that begins with `idunno upgrade`")
@@ -117,8 +117,6 @@ def _report_replay(info: ModelInfo, predecessor: int, must_answer: bool, listene
         return
     back = f"`idunno rollback {info.model}` goes back to version {info.replay.against}"
     listener.warn(f"warning: version {info.version} {in_words(info.replay)}; {back}")
-    if must_answer and breaks_callers(info.replay):
-        listener.warn("a worker of an earlier release has not held it back: upgrade, or use a strict deploy")
 
 
 async def _report_awaiting(client: Base, model: str, report: Callable[[str], None]) -> None:
@@ -182,16 +180,14 @@ async def last_warnings(client: Base, found: FoundModel, signature: Signature | 
     has_choice = await asyncio.to_thread(
         lambda: kind(found.runtime).runs_code and found.run_files.requirements.python != ANY_PYTHON
     )
-    if has_choice and await _is_before(client, CHOICE_SINCE):
+    if has_choice and await _may_ignore_python(client):
         warnings.append("until all nodes are upgraded, those of 0.8.0 run it on their own Python")
-    if found.runtime == WEB and await _is_before(client, START_SINCE):
-        return [*warnings, "until all nodes are upgraded, those of 0.5.0 ignore its command: see `idunno docs upgrade`"]
     return warnings
 
 
-async def _is_before(client: Base, machine_version: int) -> bool:
+async def _may_ignore_python(client: Base) -> bool:
     try:
-        await client._check_upgraded(machine_version, "this")
+        await client._check_upgraded(CHOICE_SINCE, "a choice of Python")
     except IdunnoError as error:  # the model is deployed all the same
         return isinstance(error, Incompatible)
     return False

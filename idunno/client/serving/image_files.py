@@ -10,7 +10,7 @@ from functools import partial
 
 import msgspec
 
-from idunno.base.errors import IdunnoError, Incompatible
+from idunno.base.errors import IdunnoError
 from idunno.base.tasks import in_thread
 from idunno.client.connection.base import TRANSFER_S, Base, new_request
 from idunno.client.files.files import discard, put_file, read_file
@@ -74,7 +74,7 @@ class ImageUpload:
         reused_bytes = sum(file.size for file in reused)
         with self._image.open() as reader:
             sizes = {name: layer.size for name, layer in self._layers.items() if name not in versions}
-            await self._check_room(sum(sizes.values()), inform)
+            await self._check_room(sum(sizes.values()))
             inform(self._summary(sizes, reused_bytes))
             tally = Tally(progress, sum(sizes.values()))
             for name, size in sizes.items():
@@ -88,16 +88,13 @@ class ImageUpload:
     async def discard(self) -> None:
         await several((0, partial(discard, self._client, name)) for name in (*self._layers, *self._documents))
 
-    async def _check_room(self, sent_bytes: int, inform: Callable[[str], None]) -> None:
+    async def _check_room(self, sent_bytes: int) -> None:
         sizes = ImageSizes({layer.digest: layer.size for layer in self._image.layers}, sent_bytes)
         if (export := self._image.export) is not None:
             disk_bytes = (await in_thread(shutil.disk_usage, export)).total
             export_bytes = (await in_thread(export.stat)).st_size
             sizes = msgspec.structs.replace(sizes, export_bytes=export_bytes, export_disk_bytes=disk_bytes)
-        try:
-            await self._client._call(CHECK_IMAGE_ROOM, CheckImageRoom(self._model, self._needs, sizes))
-        except Incompatible:
-            inform("this node is of an earlier release, so the workers check their disks only after the upload")
+        await self._client._call(CHECK_IMAGE_ROOM, CheckImageRoom(self._model, self._needs, sizes))
 
     def _summary(self, sizes: dict[str, int], reused_bytes: int) -> str:
         new_bytes = sum(sizes.values())

@@ -15,7 +15,6 @@ from msgspec.structs import replace
 from idunno.base.errors import (
     DeadlineExceeded,
     IdunnoError,
-    Incompatible,
     InvalidArgument,
     ModelFailed,
     NotFound,
@@ -232,8 +231,6 @@ class Predictions(Base):
             async for response in responses:
                 if not isinstance(response, Prediction):
                     yield response
-                elif response.outputs:
-                    raise Incompatible("this node runs an earlier release, which cannot stream: upgrade it")
                 elif response.note:
                     log.warning("%s: %s", model, response.note)
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.base.errors import Incompatible, InvalidArgument, NotFound
+from idunno.base.errors import InvalidArgument, NotFound
 from idunno.base.structs import AsDataclass
 from idunno.client.connection.base import Base, Deadline, new_request
 from idunno.client.files.files import read_file
@@ -178,19 +178,7 @@ async def stored_signature(client: Base, model: str, version: int, deadline: Dea
 
 
 async def parts_of(client: Base, found: ModelSignature) -> ModelParts:
-    request = ByVersion(found.model, found.version)
-    try:
-        return await client._call(MODEL_PARTS, request)
-    except Incompatible:
-        return ModelParts(is_complete=False)
-
-
-async def known_process_ends(client: Signatures, info: ModelInfo) -> ProcessEnds:
-    """As `process_ends`, also through a node of an earlier release."""
-    try:
-        return await client.process_ends(info.model)
-    except Incompatible:
-        return ProcessEnds(unknown=[worker.node for worker in info.workers])
+    return await client._call(MODEL_PARTS, ByVersion(found.model, found.version))
 
 
 async def takes_any_file(client: Base, info: ModelInfo, deadline: Deadline) -> bool:

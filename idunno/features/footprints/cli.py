@@ -5,21 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from idunno.base.errors import Incompatible
 from idunno.base.text import some_of
 from idunno.cli.common import render
 
 if TYPE_CHECKING:
-    from idunno.client.api import Cluster
     from idunno.features.footprints.api import Footprint
-
-
-async def known(cluster: Cluster, model: str = "") -> dict[str, Footprint]:
-    """Empty through a node of an earlier release."""
-    try:
-        return await cluster.footprints(model)
-    except Incompatible:
-        return {}
 
 
 def memory_cell(footprint: Footprint | None) -> str:

@@ -47,7 +47,7 @@ def end_lines(ended: ProcessEnds) -> Iterator[str]:
     for end in ended.ends:
         yield f"  {_roughly(end.ago_s)} ago on {end.node}, version {end.version}: {end.reason}"
     if ended.unknown:
-        yield f"  unknown on {some_of(ended.unknown)}: no response, or an earlier release"
+        yield f"  unknown on {some_of(ended.unknown)}: no response"
 
 
 def _sleep(info: ModelInfo) -> str:

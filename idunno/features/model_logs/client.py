@@ -61,7 +61,7 @@ async def last_output(client: Base, model: str, version: int) -> str:
     """The end of what the last process of a failed version has printed."""
     try:
         log = await client._call(MODEL_LOGS, ModelLogQuery(model))
-    except IdunnoError:  # the failure itself matters more, and a node of an earlier release has no such log
+    except IdunnoError:  # the failure itself matters more
         return ""
     lines = [line for line in log.lines if line.version == version and line.process != NO_PROCESS]
     texts = [line.text for line in lines if (line.node, line.process) == (lines[-1].node, lines[-1].process)]

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from idunno.base.errors import Incompatible
-from idunno.client.connection.base import Base
 from idunno.models.hosted.config import ModelConfig
-from idunno.models.hosted.replication import FREE, REPLICATION_SINCE, SINGLE, WorkerCounts, is_one_process
+from idunno.models.hosted.replication import FREE, SINGLE, WorkerCounts, is_one_process
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds.launch import Launch
 from idunno.planner.runs.spec import RunSpec
@@ -24,7 +22,6 @@ class Choice(NamedTuple):
     replication: str
     counts: WorkerCounts  # for the version's record, so never those of its name
     note: str = ""
-    warning: str = ""
 
 
 def choose(launch: Launch, processes: int, counts: WorkerCounts, *, command: str = "") -> Choice:
@@ -93,30 +90,3 @@ def is_replicated_app(stored: StoredModel, config: ModelConfig) -> bool:
     if stored.runtime != WEB or not stored.history.serving or counts.allow_only_one or config.volumes:
         return False
     return not is_one_process(stored.replication, counts)
-
-
-async def choice_in_cluster(client: Base, spec: RunSpec, *, is_declared: bool) -> Choice:
-    """The choice that this cluster can record. `is_declared`: by a cluster file."""
-    choice = choice_for(spec)
-    if choice.replication != FREE:
-        try:
-            await client._check_upgraded(REPLICATION_SINCE, "an app with one process")
-        except Incompatible:
-            return before_upgrade(choice, spec.processes, is_declared=is_declared)
-    return choice
-
-
-def before_upgrade(choice: Choice, processes: int, *, is_declared: bool) -> Choice:
-    """The nearest choice for a cluster that cannot record a replication yet."""
-    if not is_one_process(choice.replication, choice.counts):
-        return choice._replace(replication=FREE)
-    # The next `apply` would undo a count that its file does not state.
-    counts = choice.counts if is_declared else choice.counts._replace(wanted=1)
-    if not counts.allow_only_one:
-        differs = "it gets replicas, unless the cluster file has `workers = 1` and model.toml has `processes = 1`"
-    elif processes != 1:
-        differs = "it gets one worker, which adds processes under load unless model.toml has `processes = 1`"
-    else:
-        differs = "its process may be moved or unloaded, which loses its state"
-    warning = f"the app is kept to one process only if you deploy it again after `idunno upgrade`; until then {differs}"
-    return Choice(FREE, counts, warning=warning)

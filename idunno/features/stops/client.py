@@ -90,7 +90,7 @@ class _Watch:
     async def check(self) -> StopReport:
         try:
             return await self._ask(is_confirmed=False)
-        except IdunnoError as error:  # the command goes on; a node of an earlier release has no such report
+        except IdunnoError as error:  # the command goes on
             log.debug("the stops of processes are not known: %s", error)
             return StopReport()
 

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from idunno.base.errors import Conflict, Incompatible, ModelFailed, PermissionDenied
+from idunno.base.errors import Conflict, ModelFailed, PermissionDenied
 from idunno.cli.commands import deploy
 from idunno.cli.common.running import run
 from idunno.client.deploy.container_choice import with_device
@@ -207,9 +207,9 @@ def test_on_a_gpu_the_workers_download():
 
 
 @pytest.mark.real_time
-@pytest.mark.parametrize("error", [None, Conflict("taken"), PermissionDenied("no admin"), Incompatible("old")])
+@pytest.mark.parametrize("error", [None, Conflict("taken"), PermissionDenied("no admin")])
 async def test_the_cluster_is_asked_only_for_a_project_with_a_gpu_build(error):
-    client = Mock(_call=AsyncMock(side_effect=error), _check_upgraded=AsyncMock())
+    client = Mock(_call=AsyncMock(side_effect=error))
     for files, asks in ((SERVER, False), (BOTH, True)):
         write_files(Path(), files)
         gpus = await offered_gpus(client, DeployRequest("demo", "."), ProjectOptions(path="."))

@@ -11,10 +11,7 @@ from idunno.scheduler.api.calls import ByModel
 
 
 async def stored_config(client: Base, model: str) -> StoredConfig:
-    try:
-        return await client._call(GET_CONFIG, ByModel(model))
-    except Incompatible:  # while a node of 0.5.0 runs, no name has settings
-        return StoredConfig()
+    return await client._call(GET_CONFIG, ByModel(model))
 
 
 async def config_for_deploy(client: Base, model: str) -> ModelConfig:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import msgspec
 
-from idunno.base.errors import Incompatible, InvalidArgument, ModelFailed, NotFound, PermissionDenied
+from idunno.base.errors import InvalidArgument, ModelFailed, NotFound, PermissionDenied
 from idunno.base.ids import check_label
 from idunno.base.text import some_of
 from idunno.client.connection.base import DEPLOY_S, Base, log, new_request
@@ -27,7 +27,6 @@ from idunno.models.hosted.config import (
     normal_host,
     size_bytes,
     timeout_seconds,
-    version_needed,
 )
 from idunno.models.hosted.links import links_setting
 from idunno.models.hosted.variables import check_name, checked_variables
@@ -51,7 +50,7 @@ class Configs(Base):
             raise NotFound(f"there is no model {model[:80]!r}, and that name has no settings: see `idunno owner ls`")
         try:
             pending = await self._call(api.CONFIG_RESTARTS, ByModel(model))
-        except PermissionDenied, Incompatible:  # the caller is no owner, or the node is of 0.5.0
+        except PermissionDenied:  # the caller is no owner
             return info
         return msgspec.structs.replace(info, failures=pending.failed)
 
@@ -161,7 +160,6 @@ async def change_config(client: Base, change: api.ChangeConfig, told: Callable[[
 
     model = check_label("model", change.model)
     _check_types(change.given)
-    await client._check_upgraded(*version_needed(change.given, change.unset))
     before = await config_of(client, model)
     if _ends_processes(before, change):
         new_paths = [path for path in change.given.volumes if path not in before.volumes]

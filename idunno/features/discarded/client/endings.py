@@ -30,7 +30,7 @@ async def report_of(client: Base, model: str, *, with_own_paths: bool = False) -
     """The model's sets, for a notice. An error gives an empty report, so the command goes on."""
     try:
         return await client.session.call(api.DISCARDED, api.AskSets(model, with_own_paths), timeout_s=REPORT_S)
-    except IdunnoError as error:  # a node of an earlier release has no such report
+    except IdunnoError as error:
         log.debug("the discarded files of %s are not known: %s", model, error)
         return api.DiscardedReport(why_no_takeover="the node that you have called cannot tell where they are")
 

@@ -16,7 +16,7 @@ from typing import BinaryIO, Final
 
 from msgspec.structs import replace
 
-from idunno.base.errors import ConnectionLost, DeadlineExceeded, IdunnoError, Incompatible, TooLarge, Unconfirmed
+from idunno.base.errors import ConnectionLost, DeadlineExceeded, IdunnoError, TooLarge, Unconfirmed
 from idunno.base.tasks import abandon, outcome_of
 from idunno.client.connection.base import Base
 from idunno.features.exec import api
@@ -59,8 +59,6 @@ class ExecSession:
                 result = await self._exchange(stream)
         except (DeadlineExceeded, TimeoutError) as error:  # the last one while a write is blocked
             raise DeadlineExceeded(f"the command was ended at the timeout of {timeout_s:g} s: {UNKNOWN}") from error
-        except Incompatible as error:
-            raise Incompatible(f"{error}; `idunno exec` needs release 0.8.0 on the nodes") from error
         except (IdunnoError, OSError) as error:
             # Other classes would say that nothing has happened, or invite a retry.
             may_have_run = self._is_started.is_set() or isinstance(error, ConnectionLost)

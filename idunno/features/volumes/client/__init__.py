@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from idunno.base.errors import IdunnoError, Incompatible
+from idunno.base.errors import IdunnoError
 from idunno.client.connection.base import TRANSFER_S, Base
 from idunno.features.volumes.api import GET_COPY, VOLUMES, ByCopy, ListVolumes, VolumeInfo
 
@@ -13,10 +13,7 @@ async def volumes_of(client: Base, model: str = "") -> list[VolumeInfo]:
     """The caller's volumes, or only that of one model."""
     found: list[VolumeInfo] = []
     while True:
-        try:
-            response = await client._call(VOLUMES, ListVolumes(model, found[-1].model if found else ""))
-        except Incompatible:  # the node is of 0.5.0, so the cluster has none
-            return []
+        response = await client._call(VOLUMES, ListVolumes(model, found[-1].model if found else ""))
         found += response.volumes
         if not response.more:
             return found

@@ -101,12 +101,6 @@ async def test_python_refuses_options_that_it_cannot_follow(options):
             await cluster.infer("digits", "sdfs:a.csv", **options)
 
 
-@pytest.mark.parametrize("line", [" ".join(INFER), "location add s3://lake/", "schedule ls"])
-def test_a_node_of_an_earlier_release_names_the_upgrade(idunno, line):
-    idunno.fake.world.models["digits"] = model("digits")
-    assert "`idunno upgrade`" in idunno(*line.split()).error
-
-
 def test_a_failed_run_names_its_folder_and_files(idunno, ends):
     ends("failed", reason="2 files failed", scored=1, failed=2, failed_files=[FailedFile("a\x1b.csv", "no column x")])
     first = idunno(*INFER)

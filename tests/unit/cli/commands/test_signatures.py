@@ -110,7 +110,7 @@ def test_a_part_that_differed_from_its_library_is_shown(idunno: Terminal, monkey
 def test_the_page_and_its_json_say_why_the_last_processes_ended(idunno: Terminal, monkeypatch) -> None:
     with_signature(idunno, SIGNATURE)
     ended = ProcessEnds([EndedProcess(1, 71, "sleep", "it was idle", 600.0, node="n2")], ["n3"])
-    monkeypatch.setattr("idunno.cli.commands.signatures.known_process_ends", AsyncMock(return_value=ended))
+    monkeypatch.setattr("idunno.client.api.Cluster.process_ends", AsyncMock(return_value=ended))
     page = idunno.ok("models", "dog").out
     assert all(fact in page for fact in ("10 min", "n2", "it was idle", "n3"))
     document = msgspec.json.decode(idunno.ok("models", "dog", "--json").out)

@@ -186,13 +186,6 @@ def test_a_deploy_tells_what_the_user_must_know(folder: Path, caplog: pytest.Log
     assert "one row at a time: the answers of two queries differ" in caplog.text
 
 
-def test_a_scheduler_that_lacks_a_built_in_kind_is_called_outdated(folder: Path) -> None:
-    fake, said = FakeCluster(), InvalidArgument("idunno 0.1.0 cannot serve models of kind 'onnx'")
-    fake.world.trouble = lambda node, method: said if method == "model.deploy" else None
-    with pytest.raises(Incompatible, match="the scheduler runs an earlier release"):
-        play(fake, lambda cluster: cluster.deploy("dog", folder / "dog.onnx"))
-
-
 def test_a_name_of_the_hub_without_its_prefix_is_a_missing_path() -> None:
     with pytest.raises(FileNotFoundError, match="write hf:org/name"):
         play(FakeCluster(), lambda cluster: cluster.deploy("dog", "org/name"))

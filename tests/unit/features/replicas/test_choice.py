@@ -6,7 +6,7 @@ import idunno
 from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import ModelFile, has_one_process
-from idunno.features.replicas.client import before_upgrade, choose
+from idunno.features.replicas.client import choose
 from idunno.models.hosted.replication import FREE, INHERITED, SINGLE, WorkerCounts, is_one_process
 from idunno.models.kinds.launch import Launch
 from idunno.scheduler.core.placement.placement import Move, State, Version, Worker, place
@@ -48,13 +48,6 @@ def outcome(*, route="", command=0, processes=0, **counts):
 )
 def test_replicas_need_a_promise(given, expected):
     assert outcome(**given) == expected
-
-
-@pytest.mark.parametrize(("is_declared", "workers"), [(False, 1), (True, 0)])
-def test_before_the_upgrade_nothing_new_is_recorded_and_the_deployer_is_warned(is_declared, workers):
-    choice = before_upgrade(choose(Launch(), 0, WorkerCounts()), 0, is_declared=is_declared)
-    assert (choice.replication, choice.counts.wanted) == (FREE, workers)
-    assert "idunno upgrade" in choice.warning
 
 
 def test_a_dry_run_names_the_option_without_a_warning(tmp_path):
