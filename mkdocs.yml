@@ -133,7 +133,6 @@ nav:
           - reference/logs-and-traces.md
           - reference/limits.md
           - reference/platforms.md
-          - reference/older-releases.md
       - reference/benchmarks.md
   - Internals:
       - internals/architecture.md

@@ -13,7 +13,7 @@ from idunno.base.errors import NotFound
 from idunno.cli.common.options import TEXT, Section, command
 from idunno.cli.common.running import result
 
-RELEASE_NOTES: Final = ("guides/upgrade", "reference/older-releases")  # they name many subjects, and explain none
+RELEASE_NOTES: Final = "guides/upgrade"  # it names many subjects, and explains none
 FOLDERS: Final = ("", "getting-started", "guides", "integrations", "concepts", "reference", "internals")
 """In reading order. A short page name means the first page with that name."""
 WIDTH_MAX: Final = 120
@@ -101,7 +101,7 @@ def _pages_about(word: str, known: dict[str, Path]) -> list[str]:
     """The users' pages that have the word: first those with it in a heading, then by how often."""
     pattern, ranks = rf"(?i)\b{re.escape(word)}s?\b", {}
     for name, path in known.items() if word else ():
-        if path.suffix == ".md" and not name.startswith("internals/") and name not in RELEASE_NOTES:
+        if path.suffix == ".md" and not name.startswith("internals/") and name != RELEASE_NOTES:
             lines = [line for line in path.read_text("utf-8").splitlines() if re.search(pattern, line)]
             if lines:
                 ranks[name] = any(re.match(r"##+ ", line) for line in lines), len(lines)
