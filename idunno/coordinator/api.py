@@ -168,19 +168,17 @@ class Member(msgspec.Struct, AsDataclass, frozen=True):
     state: str  # active | suspicious | failed | stopped | left
     role: str  # scheduler | worker
     incarnation: int
-    version: str  # its release; a range if it is older than 0.4.0, and could not be asked
+    version: str  # its release
     slots: int
     zone: str
     problem: str = ""  # not a failure, but worth fixing: blocked UDP, or a wrong clock
     paused: str = ""  # as in NodePause
     http: str = ""  # HOST:PORT where it serves HTTP; "": nowhere
-    # These are empty below state machine version 7.
     labels: list[str] = []
     cpus: int = 0  # that models may use
     memory_bytes: int = 0
     devices: list[Device] = []  # the GPUs that models may use
     urls: dict[str, list[str]] = {}  # of each web app's own addresses, and under "" those of idunno's own routes
-    # These are empty below state machine version 9.
     containers: str = ""  # whose it runs: admins | all | off | unavailable
     architecture: str = ""  # of the images that it runs
     why_no_containers: str = ""  # if they are unavailable, with the fix
@@ -235,7 +233,7 @@ class Attention(msgspec.Struct, AsDataclass, frozen=True):
     stream: str = ""
     application: str = ""
     schedule: str = ""
-    kind: str = ""  # listed in docs/reference/problems.md; "" from a node before 0.5.0
+    kind: str = ""  # listed in docs/reference/problems.md
 
     @property
     def subject(self) -> str:
@@ -409,7 +407,7 @@ class NewToken(msgspec.Struct, frozen=True):
     role: str
     ttl_s: int
     request: str
-    name: str = ""  # the only user name that may log in with it; needs state machine version 7
+    name: str = ""  # the only user name that may log in with it
 
 
 class NewHttpKey(msgspec.Struct, frozen=True):
@@ -419,7 +417,6 @@ class NewHttpKey(msgspec.Struct, frozen=True):
     request: str
     role: str = ""  # "": the one that the user has, or else user
     requests_per_s: int = REQUESTS_PER_S  # the rate limit on each node; 0: no limit
-    # Only with LIMITED_KEY_NEW:
     allow: tuple[str, ...] = ()
     models: tuple[str, ...] = ()
     ttl_ms: int = 0  # 0: until it is revoked
@@ -535,10 +532,8 @@ class Revocation(msgspec.Struct, AsDataclass, frozen=True):
 TOKEN_NEW: Final = Method("token.new", NewToken, NewTokenResponse, Role.ADMIN, known_by="request")
 HTTP_KEY_NEW: Final = Method("token.new-http", NewHttpKey, NewHttpKeyResponse, Role.USER, known_by="request")
 LIMITED_KEY_NEW: Final = Method("token.new-limited", NewHttpKey, NewHttpKeyResponse, Role.USER, known_by="request")
-"""The same call. A node or leader that would ignore the limits does not know this name."""
+"""The same call. Clients of 0.8.0 use this name for a key with limits or an expiry."""
 CI_LOGIN_NEW: Final = Method("token.new-ci", NewCiLogin, CiCertificate, Role.ADMIN, known_by="request")
-CI_SINCE: Final = 10
-"""The state machine version that brought logins for CI."""
 TOKEN_LIST: Final = Method("token.ls", Empty, TokenRows, Role.USER)
 """Users get only the keys in their own name."""
 TOKEN_REVOKE: Final = Method("token.revoke", ById, Empty, Role.USER, known_by="request")

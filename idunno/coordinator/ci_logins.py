@@ -9,7 +9,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_label
 from idunno.base.text import some_of
 from idunno.coordinator.alias_owners import check_aliases
-from idunno.coordinator.api import CI_SINCE, NewCiLogin
+from idunno.coordinator.api import NewCiLogin
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.ownership import owner_of
 from idunno.coordinator.state_machine.permissions import present_actor
@@ -27,7 +27,6 @@ ADDRESSES_MAX: Final = 16
 
 def check_request(machine: ClusterStateMachine, request: NewCiLogin, actor: Actor) -> None:
     """Raises InvalidArgument, Conflict."""
-    machine.roster.require_version(CI_SINCE, "a login for CI")
     is_new = machine.roster.user(check_label("user", request.user)) is None
     if (is_new and not request.models) or len(request.models) > MODELS_MAX:
         raise InvalidArgument(f"name 1 to {MODELS_MAX} deployments for {request.user}, each with `--model NAME`")

@@ -13,7 +13,7 @@ import hmac
 import secrets
 from collections.abc import Callable
 
-from idunno.base.errors import Conflict, InvalidArgument, NotReady, Unauthenticated
+from idunno.base.errors import InvalidArgument, NotReady, Unauthenticated
 from idunno.base.ids import NodeId, check_label
 from idunno.coordinator import ci_logins
 from idunno.coordinator.api import CiCertificate, Enroll, EnrollResponse, NewCiLogin
@@ -103,11 +103,6 @@ class Enrolment:
             added = await self._propose(AddUser(new, token.token), timeout_s)
             assert isinstance(added, UserAdded)
             record = added.user
-            if is_promotion(record.role, token.role):
-                raise Conflict(
-                    f"{record.name} has the role {record.role} here, and can get the role "
-                    f"{token.role} only after `idunno upgrade`; log in under another name"
-                )
         return self._response(record.certificate, record.role, record.name, b"")
 
     async def certify_ci(self, request: NewCiLogin, actor: Actor, timeout_s: float) -> CiCertificate:

@@ -25,7 +25,6 @@ from idunno.coordinator.enrolment import Enrolment
 from idunno.coordinator.owners import owned_by
 from idunno.coordinator.state_machine.reading import owns
 from idunno.coordinator.state_machine.schema.commands import (
-    SINCE,
     AddKey,
     AddToken,
     RevokeToken,
@@ -147,7 +146,6 @@ class CoordinatorService:
         roster = self._coordinator.machine.roster
         if request.role == Role.NODE.value:
             raise InvalidArgument("a token for nodes has no user name: leave the name out")
-        roster.require_version(7, "a token for one name")
         if (user := roster.user(request.name)) is not None and (user.is_ci or not user.fingerprint):
             raise Conflict(why_taken(user))
 
@@ -158,13 +156,9 @@ class CoordinatorService:
         if not 0 <= request.ttl_ms <= KEY_TTL_MAX_MS:
             raise InvalidArgument("a key expires within 100 years: leave the expiry out for one that never does")
         check_rights(request.allow, request.models, names_apps=True)
-        method = api.LIMITED_KEY_NEW if request.allow or request.ttl_ms else api.HTTP_KEY_NEW
 
         async def here(timeout_s: float) -> api.NewHttpKeyResponse:
             machine = self._coordinator.machine
-            machine.roster.require_version(SINCE[AddKey], "a key")
-            if method is api.LIMITED_KEY_NEW:  # an older node would give it all rights of its user
-                machine.roster.require_version(7, "a key with limits or an expiry")
             if request.models and not request.allow:
                 machine.roster.require_version(OWN_KEYS_SINCE, "a key with models but without actions")
             self._check_apps(request.models, actor)
@@ -188,7 +182,7 @@ class CoordinatorService:
             row = token_row(record, self._now_ms())
             return api.NewHttpKeyResponse(key, text, request.user, role, row.allow, row.models, row.expires)
 
-        return await self._coordinator.respond_at_leader(method, call, here)
+        return await self._coordinator.respond_at_leader(api.HTTP_KEY_NEW, call, here)
 
     def _check_apps(self, names: tuple[str, ...], actor: Actor) -> None:
         """The gateway would refuse such a key at each request. Raises PermissionDenied."""
@@ -220,8 +214,8 @@ class CoordinatorService:
     async def _user_revoke(self, call: Call[api.RevokeName]) -> Empty:
         roster = (await self._coordinator.read(left_s(call))).roster
         if (user := roster.user(call.request.id)) is not None and not user.fingerprint:
-            return Empty()  # below state machine version 7, the command would free the name
-        return await self._revoke(RevokeUser(call.request.id, keep_name=roster.machine_version >= 7), call)
+            return Empty()  # it is revoked already
+        return await self._revoke(RevokeUser(call.request.id, keep_name=True), call)
 
     async def _owned(self, call: Call[api.ByUser]) -> api.Owned:
         return await owned_by(await self._coordinator.read(left_s(call)), call.request.name)

@@ -112,7 +112,6 @@ class Count(msgspec.Struct, frozen=True, tag="count"):
     kind: str
     rules: str = ""  # the rules for reading the input; "": the first release's
     options: bytes = b""  # the job's
-    may_plan: bool = False  # the job's tasks will get the plan of the response
     split: Scoring | None = None  # the input is a split of a dataset
     is_part: bool = False  # it is what one task passes to a later stage
 
@@ -189,7 +188,6 @@ class UniteKept(msgspec.Struct, frozen=True, tag="unite_kept"):
     spec: DatasetSpec
     is_new: bool  # no part has these types yet
     keys: dict[str, str] = {}  # of the folders, each with the name of its type
-    can_widen: bool = False
     misfits: dict[int, list[str]] = {}  # by position in `of_files`: the columns whose values need their types
     final: list[str] = []  # the columns that must stay as they are, for the values of earlier parts
 

@@ -34,7 +34,7 @@ def handle(request):
     return answer
 model, rows, out = map(os.path.abspath, ("model", "rows.csv", "out.jsonl"))
 handle(Load(model, sys.argv[1], 1))
-counted = handle(Count(rows, "csv", "2", may_plan=True))
+counted = handle(Count(rows, "csv", "2"))
 handle(Run(rows, "csv", 0, counted.queries, out, counted.rules, plan=counted.plan))
 """
 TRAIN = """

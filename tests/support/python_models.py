@@ -87,7 +87,7 @@ class Served:
         text = json.dumps(content) if kind == "json" and not isinstance(content, bytes) else content
         path.write_bytes(text if isinstance(text, bytes) else text.encode())
         options = encode(Options(**chosen))
-        counted = self._handle(Count(str(path), kind, "2", options, may_plan=True))
+        counted = self._handle(Count(str(path), kind, "2", options))
         self.note = counted.note
         step = counted.queries if counted.whole_rows else task_rows or counted.queries
         lines = []

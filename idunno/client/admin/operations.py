@@ -18,7 +18,6 @@ from idunno.coordinator.api import (
     CI_LOGIN_NEW,
     CLOCK,
     HTTP_KEY_NEW,
-    LIMITED_KEY_NEW,
     MEMBER_EVENTS,
     MEMBERS,
     NODE_LEAVE,
@@ -169,7 +168,7 @@ class Operations(Base):
             )
         ttl_ms = 0 if expires is None else age_ms(expires)
         request = NewHttpKey(user, new_request(), role, requests_per_s, actions, names, ttl_ms)
-        return await self._change_routes(LIMITED_KEY_NEW if actions or names or ttl_ms else HTTP_KEY_NEW, request)
+        return await self._change_routes(HTTP_KEY_NEW, request)
 
     async def new_ci_login(self, user: str, *, models: str | Sequence[str] = ()) -> NewCiLoginResponse:
         """Create a value for $IDUNNO_LOGIN, with which any number of machines act as `user`.

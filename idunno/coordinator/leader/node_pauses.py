@@ -48,7 +48,6 @@ class NodePauses:
     ) -> NodePause:
         machine = await self._coordinator.read(timeout_s)
         node = machine.roster.resolve(request.node)
-        machine.roster.require_version(c.SINCE[c.PauseNode], "a pause")
         command = c.PauseNode(node.node, paused, until_ms)
         await self._coordinator.propose_here(command, actor=actor, request=request.request, timeout_s=timeout_s)
         return node_pause(machine.roster.node(node.node), self._coordinator.now_ms())

@@ -93,7 +93,7 @@ class Feedback(msgspec.Struct, AsDataclass, frozen=True):
 
 class GetAccuracy(msgspec.Struct, frozen=True):
     model: str
-    all_days: bool = False  # also those with only unanswered rows, which clients before 0.4.0 cannot show
+    all_days: bool = False  # without it, a node of 0.8.0 leaves out days with only unanswered rows
 
 
 class Track(msgspec.Struct, frozen=True):

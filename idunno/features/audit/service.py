@@ -10,7 +10,6 @@ from typing import Any, Final
 from idunno.base.errors import IdunnoError
 from idunno.base.times import iso_time
 from idunno.coordinator.ports import Log
-from idunno.coordinator.state_machine.schema.commands import SINCE
 from idunno.coordinator.state_machine.schema.team_commands import RecordChange
 from idunno.coordinator.state_machine.state.audit_log import TEXT_MAX
 from idunno.features.audit.api import AUDIT, PAGE_ENTRIES, AuditEntry, AuditPage, AuditQuery
@@ -30,9 +29,8 @@ async def record_change(
     cluster: Log, call: Call[Any], action: str, name: str, detail: str = "", owner: str = ""
 ) -> None:
     """Call this after all checks, and before the change. Raises IdunnoError."""
-    if cluster.machine.roster.machine_version >= SINCE[RecordChange]:
-        change = RecordChange(action, name[:TEXT_MAX], detail[:TEXT_MAX], owner)
-        await cluster.propose(change, actor=call.actor, timeout_s=left_s(call))
+    change = RecordChange(action, name[:TEXT_MAX], detail[:TEXT_MAX], owner)
+    await cluster.propose(change, actor=call.actor, timeout_s=left_s(call))
 
 
 async def record_export(cluster: Log, call: Call[Any], action: str) -> None:
@@ -53,7 +51,6 @@ class AuditService:
 
     async def _list(self, call: Call[AuditQuery]) -> AuditPage:
         machine = await self._node.cluster.read(left_s(call))
-        machine.roster.require_version(SINCE[RecordChange], "the audit log")
         entries: list[AuditEntry] = []
         for searched, record in enumerate(search(machine, call.request, call.actor, await self._schedule_owners()), 1):
             if searched % ENTRIES_PER_TURN == 0:

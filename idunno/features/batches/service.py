@@ -12,12 +12,11 @@ import logging
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from itertools import count
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
 from idunno.base.errors import Conflict, IdunnoError, NotFound
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import CancelJob, Command, ForgetJob, RemoveOrphan, SubmitJob
 from idunno.coordinator.state_machine.schema.records import JobRecord
 from idunno.coordinator.state_machine.state.leaps import time_after
@@ -63,7 +62,7 @@ class BatchService:
     # -- files -------------------------------------------------------------------------------------
 
     async def add_file(self, call: Call[Upload]) -> FileObject:
-        upload, user, machine = call.request, call.actor.name, await self._read(call)
+        upload, user, machine = call.request, call.actor.name, await self._node.cluster.read(left_s(call))
         name = names.content_name(user, upload.id)
         if names.parse_id(upload.id, FILE) != (upload.id.removeprefix(FILE), ""):
             raise _no_file(upload.id)
@@ -85,7 +84,7 @@ class BatchService:
         return found.file
 
     async def get_file(self, call: Call[ById]) -> FileSource:
-        machine, user, file = await self._read(call), call.actor.name, call.request.id
+        machine, user, file = await self._node.cluster.read(left_s(call)), call.actor.name, call.request.id
         found = self._find_file(user, file)
         if isinstance(found, Record):
             return await self._upload(user, found)
@@ -100,7 +99,7 @@ class BatchService:
         return msgspec.structs.replace(source, input_content=bytes(content))
 
     async def files(self, call: Call[Listing]) -> api.Files:
-        listing, user, machine = call.request, call.actor.name, await self._read(call)
+        listing, user, machine = call.request, call.actor.name, await self._node.cluster.read(left_s(call))
         times: dict[str, int] = {}
         if listing.purpose in ("", "batch"):
             times |= {record.id: record.created_ms async for record in self._records(user, FILE)}
@@ -121,7 +120,7 @@ class BatchService:
         return api.Files(files, has_more)
 
     async def delete_file(self, call: Call[ById]) -> Empty:
-        machine, user = await self._read(call), call.actor.name
+        machine, user = await self._node.cluster.read(left_s(call)), call.actor.name
         found = self._find_file(user, call.request.id)
         await record_change(self._node.cluster, call, "upload.delete", call.request.id)
         if isinstance(found, Record):  # the content goes last, so that no file is without it
@@ -155,7 +154,7 @@ class BatchService:
 
     async def create(self, call: Call[NewBatch]) -> Batch:
         new, user = call.request, call.actor.name
-        await self._read(call)
+        await self._node.cluster.read(left_s(call))
         with suppress(NotFound):
             return await self._batch(user, BATCH + new.job)
         source = self._find_file(user, new.options.file)
@@ -169,18 +168,18 @@ class BatchService:
             name, version = names.content_name(user, source.id), (await self._content(source, Upload)).version
             command = SubmitJob(new.job, new.model, name, version, "jsonl", options=chosen)
             await self._node.cluster.propose(command, actor=call.actor, request=new.job, timeout_s=left_s(call))
-            await self._read(call)
+            await self._node.cluster.read(left_s(call))
         try:
             return await self._batch(user, BATCH + new.job)
         except NotFound:
             raise Conflict(f"this key was used for job {new.job}, which is gone: a new batch needs a new key") from None
 
     async def get_batch(self, call: Call[ById]) -> Batch:
-        await self._read(call)
+        await self._node.cluster.read(left_s(call))
         return await self._batch(call.actor.name, call.request.id)
 
     async def batches(self, call: Call[Listing]) -> api.Batches:
-        await self._read(call)
+        await self._node.cluster.read(left_s(call))
         user, found, size = call.actor.name, list[Batch](), 0
         times = {record.id: record.created_ms async for record in self._records(user, BATCH)}
         times |= {BATCH + job.job: job.submitted_ms async for job in self._jobs(user)}
@@ -249,12 +248,6 @@ class BatchService:
             await self._propose(ForgetJob(job.job))
 
     # -- jobs and records --------------------------------------------------------------------------
-
-    async def _read(self, call: Call[Any]) -> ClusterStateMachine:
-        """The leader of an earlier release would remove uploads after a day, as orphans."""
-        machine = await self._node.cluster.read(left_s(call))
-        machine.roster.require_version(6, "a file or a batch")
-        return machine
 
     def _now_ms(self) -> int:
         return max(self._node.machine.now_ms, self._node.now_ms())

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.times import age_ms
-from idunno.coordinator.state_machine.schema.commands import SINCE
 from idunno.coordinator.state_machine.schema.dataset_commands import SubmitDataset
 from idunno.features.datasets.api import DATASET_REPORT, START_DATASET, GetReport, StartDataset
 from idunno.jobs import urls
@@ -50,7 +49,6 @@ class DatasetService:
             errors_allowed(spec.max_errors, 0)
         Selection(spec)
         roster = (await self._coordinator.read(READ_S)).roster
-        roster.require_version(SINCE[SubmitDataset], "a dataset job")
         if needed := newest_option(spec):
             roster.require_version(*needed)
         await self._runs.stores.check(

@@ -23,7 +23,7 @@ from idunno.base.tasks import Tasks
 from idunno.base.times import iso_time
 from idunno.coordinator.api import Member, active
 from idunno.coordinator.state_machine.reading import owns
-from idunno.coordinator.state_machine.schema.commands import SINCE, SetReference
+from idunno.coordinator.state_machine.schema.commands import SetReference
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.features.drift.api import QUALITY, SET_REFERENCE, Drift, PutReference
 from idunno.features.drift.core import reference
@@ -118,7 +118,6 @@ class DriftService:
         request = call.request
         if request.profile:
             reference.decode(request.profile)  # every later report reads it
-        (await self._node.cluster.read(left_s(call))).roster.require_version(SINCE[SetReference], "a reference table")
         command = SetReference(request.model, request.version, request.profile)
         await self._node.cluster.propose(command, actor=call.actor, request=request.request, timeout_s=left_s(call))
         return Empty()

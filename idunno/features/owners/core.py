@@ -11,7 +11,6 @@ from idunno.coordinator.state_machine.schema.records import ModelRecord, deploye
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.features.owners.api import Departure
 from idunno.models.hosted.access import port_list
-from idunno.models.hosted.config import CONFIG_SINCE
 from idunno.models.hosted.web import WEB
 from idunno.wire.calls import Actor
 
@@ -54,8 +53,7 @@ def of_transfer(machine: MachineState, models: Sequence[str], owner: str, to: st
         if personal:
             yield f"the secrets and ports of {personal} move too: from now on, `idunno config` changes these secrets"
         return
-    is_upgraded = machine.roster.machine_version >= CONFIG_SINCE
-    remedy = f"{to} must deploy a version" + ("; an admin's transfer needs none" if is_upgraded else "")
+    remedy = f"{to} must deploy a version; an admin's transfer needs none"
     if personal:
         yield f"the secrets and ports of {personal} remain those of {owner}: to change that, {remedy}"
     if apps := _models(one for one in used if one.runtime == WEB):

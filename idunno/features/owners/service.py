@@ -14,7 +14,7 @@ from idunno.coordinator.owners import model_owners, transfer, transfer_files
 from idunno.coordinator.state_machine import hand_over, permissions
 from idunno.coordinator.state_machine.machine_state import MachineState
 from idunno.coordinator.state_machine.ownership import can_transfer, check_recipient, family, owner_of
-from idunno.coordinator.state_machine.schema.commands import SINCE, GrantPorts
+from idunno.coordinator.state_machine.schema.commands import GrantPorts
 from idunno.coordinator.state_machine.schema.team_commands import (
     ACCESS,
     APPLICATION,
@@ -176,7 +176,6 @@ class OwnerService:
     async def _select(self, call: Call[ChangeOwner]) -> _Selection:
         kind, name = call.request.kind, call.request.name.removeprefix(SDFS)
         machine = await self._node.cluster.read(left_s(call))
-        machine.roster.require_version(SINCE[Transfer], "a transfer or a share")
         if kind == MODEL and _names_files(machine, name):
             machine.roster.require_version(PREFIXES_SINCE, "sharing files")
             return _Selection(owner_of(machine, FILE, name) or call.actor.name, [(FILE, name)])

@@ -9,9 +9,6 @@ import msgspec
 from idunno.base.structs import AsDataclass
 from idunno.wire.calls import Empty, Method, Role
 
-SINCE: Final = 8
-"""The state machine version that brought secrets."""
-
 
 class SecretInfo(msgspec.Struct, AsDataclass, frozen=True):
     """A secret, without its value."""

@@ -46,8 +46,7 @@ class ProcessList(msgspec.Struct, frozen=True, tag="holds"):
 
     processes: list[tuple[str, int, int, int]]
     """Model, version, how many processes it has, and in how many a batch is stuck."""
-    weighs_offers: bool = False
-    """A gateway of 0.3.0 takes every offer, and so would get all new conversations."""
+    weighs_offers: bool = False  # a gateway of 0.8.0 needs it to be true
 
 
 class Ping(msgspec.Struct, frozen=True, tag="ping"):

@@ -51,7 +51,6 @@ class OutboundPeer:
         self.node, self._on_change = node, on_change
         self.processes: dict[Key, tuple[int, int]] = {}  # how many there are, and how many are stuck
         self.is_closed = self.is_connected = False
-        self.weighs_offers = False
         self._small, self._large = LinkConnection(self), LinkConnection(self)
         self._link = Link(self._small, self._large)
         self.tunnels = Tunnels(self._send_frame)
@@ -117,7 +116,6 @@ class OutboundPeer:
 
     def _update_processes(self, announcement: ProcessList) -> None:
         before = self.processes
-        self.weighs_offers = announcement.weighs_offers
         self.processes = {(model, version): (count, stuck) for model, version, count, stuck in announcement.processes}
         for key in sorted({key for key, _ in before.items() ^ self.processes.items()}):
             self._on_change(key)
@@ -156,9 +154,6 @@ class OutboundPeers:
     def announced(self, key: Key) -> dict[str, tuple[int, int]]:
         """By linked node: how many processes it has for this version, and how many are stuck."""
         return {node: peer.processes[key] for node, peer in self._peers.items() if key in peer.processes}
-
-    def all_weigh_offers(self, key: Key) -> bool:
-        return all(peer.weighs_offers for peer in self._peers.values() if key in peer.processes)
 
     def link_to(self, node: str) -> OutboundPeer | None:
         peer = self._peers.get(node)

@@ -285,8 +285,6 @@ class ReplicaPool:
         """Those that have a process, and those of which no link tells."""
         now = self._owner.clock()
         self._discover(now)
-        if not self._outbound.all_weigh_offers(self.key):
-            return []
         nodes = [replica.node for replica in self.replicas.linked(now)]
         nodes += [node for node in self.replicas.trusted(now) if self._outbound.link_to(node) is None]
         return [*nodes, self._owner.node] if self.channels else nodes

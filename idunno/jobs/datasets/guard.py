@@ -199,8 +199,6 @@ def _rewrite_cause(part: Part, earlier: Earlier) -> str:
         return "OPTIMIZE has merged them with results that must be replaced, and VACUUM has deleted their own part"
     if not earlier.has_file(part):
         return "another program has written their part, which a backup may still have as it was"
-    if not earlier.can_copy:
-        return "their part must be written again, which keeps them only after `idunno upgrade`"
     return "other parts of their file are missing"
 
 

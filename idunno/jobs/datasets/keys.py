@@ -48,7 +48,6 @@ class KeyRules(NamedTuple):
     spec: DatasetSpec
     last_options: Mapping[str, Any]  # of the manifest, if the output has parts
     named: Mapping[str, str]  # see `named_columns`
-    is_upgraded: bool  # else a worker of 0.4.0 may run any step, and knows only numbers and text
 
     def declared(self, key: str) -> str | None:
         return self.named.get(folded(key))
@@ -67,17 +66,17 @@ class KeyRules(NamedTuple):
         if (fixed := self.fixed(key)) and (not self.spec.all or _all_fit(texts, fixed)):
             return fixed
         given, declared = self.spec.schema.get(key, ""), self.declared(key)
-        if given == "string" or (given in _BY_NAME and self.is_upgraded):
+        if given in _BY_NAME:
             return _BY_NAME[given]
         if not texts:
             return ""
-        if not self.is_upgraded or declared == "string":
+        if declared == "string":
             return type_of(texts).__name__
         wanted = ("int", "float") if declared == NUMBER else (_BY_NAME[declared],) if declared else ()
         return next((kind for kind in wanted if _all_fit(texts, kind)), "") or _inferred(texts)
 
     def is_missing(self, key: str, text: str | None) -> bool:
-        return text is None or (text == NULL and self.is_upgraded and self.spec.schema.get(key) != "string")
+        return text is None or (text == NULL and self.spec.schema.get(key) != "string")
 
     def values(self, key: str, texts: Collection[str], kind: str) -> dict[str | None, Value]:
         """The values of the texts that fit. A model that takes the key as text still gets 007."""
@@ -113,7 +112,7 @@ def with_key_types(inputs: Inputs, rules: KeyRules) -> Inputs:
         return inputs
     own = inputs.keys
     above = {key: text for key, text in folder_values(inputs.folder).items() if rules.declared(key) is not None}
-    rows = {folder: (above if rules.is_upgraded else {}) | folder_values(folder) for folder in inputs.partitions}
+    rows = {folder: above | folder_values(folder) for folder in inputs.partitions}
     partitions: dict[str, dict[str, Value]] = {folder: {} for folder in rows}
     types, misfits, notes = dict[str, str](), dict[str, str](), [inputs.note]
     padded: list[str] = []

@@ -15,8 +15,6 @@ import msgspec
 
 from idunno.base.text import NOTE_CHARACTERS_MAX, masked, one_line
 
-NOTES_SINCE: Final = 8
-"""The state machine version from which splits report notes."""
 CAUSES_MAX: Final = 16
 """Of a split, and of a run, for harmless notes and for warnings each."""
 _QUOTED: Final = r"""(?<!\w)(?:'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")"""

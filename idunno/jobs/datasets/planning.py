@@ -110,7 +110,7 @@ class Planner:
     def _small_tables(self) -> list[Entry]:
         """The new tables that may share a split. One that has failed stays alone."""
         inputs = self._inputs
-        if not self._earlier.can_copy or self._spec.per_file or inputs.has_media or inputs.kind not in TABLE_KINDS:
+        if self._spec.per_file or inputs.has_media or inputs.kind not in TABLE_KINDS:
             return []
         alone = {file.name for part in self._manifest.parts if part.error for file in part.inputs}
         alone |= {file.name for file in self.to_divide}

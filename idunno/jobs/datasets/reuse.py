@@ -27,7 +27,6 @@ class Earlier(NamedTuple):
     output: Mapping[str, Entry]
     compacted: Collection[str] = ()  # as in Manifest
     stale: Collection[str] = ()  # parts whose rows name a file that has changed
-    can_copy: bool = False  # see COPIES_SINCE
 
     def has_file(self, part: Part) -> bool:
         return part.name in self.output and self.output[part.name].version == part.version
@@ -177,7 +176,7 @@ class Reuse:
         return part.widenings < self._manifest.widenings and self._spec.format in ("parquet", "delta")
 
     def _can_copy(self, part: Part) -> bool:
-        return self._earlier.can_copy and part.state == "done" and self._earlier.has_file(part)
+        return part.state == "done" and self._earlier.has_file(part)
 
     def _has_recipe(self, part: Part) -> bool:
         """The guard has made sure that the parts of other versions fit beside new ones."""

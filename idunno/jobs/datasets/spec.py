@@ -10,17 +10,9 @@ from idunno.base.structs import AsDataclass
 
 NOTES_SHOWN: Final = 5
 """Of each run in a list of many."""
-COPIES_SINCE: Final = 9
-"""The state machine version from which runs copy rows of earlier parts, group small tables, and
-continue a Delta output that was compacted."""
 STRICT_SINCE: Final = 12
 """The state machine version from which no node hides the kept columns from a model, deletes results
 unasked, or ignores the failed rows of an ordinary job."""
-_IN_VERSION_7: Final = frozenset(
-    {"model", "input", "output", "keep", "keep_all", "column", "params", "format", "escape_formulas", "schema"}
-    | {"per_file", "batch_size", "all", "retry_errors", "dry_run", "delete", "share_results", "retain"}
-    | {"drop", "refuses_deletion"}  # which are set by default
-)
 
 
 class DatasetSpec(msgspec.Struct, AsDataclass, frozen=True, kw_only=True, omit_defaults=True):
@@ -86,19 +78,7 @@ def newest_option(spec: DatasetSpec) -> tuple[int, str] | None:
         (spec.include or spec.exclude) and spec.delete and not spec.has_old_deletion
     ):  # 0.8.0 deletes what they leave out
         return STRICT_SINCE, "--include or --exclude without --no-delete"
-    if spec.check_paths:
-        return COPIES_SINCE, "--check-paths"
-    return (8, option) if (option := option_of_version_8(spec)) else None
-
-
-def option_of_version_8(spec: DatasetSpec) -> str:
-    """An option in use that nodes of 0.4.0 would ignore; "" if there is none."""
-    if spec.format == "delta":
-        return "--format delta"
-    if "date" in spec.schema.values():
-        return "a date in --schema"
-    used = (field.name for field in msgspec.structs.fields(spec) if getattr(spec, field.name) != field.default)
-    return next((f"--{name.replace('_', '-')}" for name in used if name not in _IN_VERSION_7), "")
+    return None
 
 
 class DatasetInfo(msgspec.Struct, AsDataclass, frozen=True, kw_only=True):

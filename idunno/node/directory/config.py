@@ -375,18 +375,5 @@ def _parse(text: str) -> dict[str, Any]:
 
 def save_config(directory: Path, config: NodeConfig) -> None:
     settings = {name: value for name, value in asdict(config).items() if value is not None}
-    for name in ("labels", "gpus", "gpu_memory", "gpu_software", "cuda_packages"):
-        if not settings[name]:  # after a downgrade, an earlier release would refuse the file
-            del settings[name]
-    if config.model_network == "granted":  # likewise
-        del settings["model_network"]
-    if config.containers == "admins":  # likewise
-        del settings["containers"]
-    if config.http_trusted_proxies == "127.0.0.1":  # likewise
-        del settings["http_trusted_proxies"]
-    if config.serve_domain:  # likewise
-        del settings["serve_domain"]
-    if config.app_stop_s == VOLUME_STOP_TIMEOUT_S:  # likewise
-        del settings["app_stop_s"]
     lines = [f"{name} = {toml_value(value)}\n" for name, value in settings.items()]
     replace_file(str(directory / CONFIG_FILE), "".join(lines).encode())

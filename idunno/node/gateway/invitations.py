@@ -19,7 +19,7 @@ log = logging.getLogger("idunno.gateway")
 
 
 class AskInvitation(msgspec.Struct, frozen=True):
-    can_use_node_port: bool = False  # a gateway before 0.7.0 cannot
+    can_use_node_port: bool = False  # a node of 0.8.0 needs it to be true
 
 
 INVITE: Final = Method("gateway.invite", AskInvitation, Invitation, Role.NODE, provisional=True)
@@ -71,7 +71,7 @@ class GatewayInvitations:
         if call.peer.node is None:
             raise PermissionDenied("only the gateways of nodes are invited")
         name = self._node.machine.roster.name(call.peer.node)
-        return await self._invite(name, at_node_port=self._shares_port and call.request.can_use_node_port)
+        return await self._invite(name, at_node_port=self._shares_port)
 
     async def _invite(self, name: str, *, at_node_port: bool) -> Invitation:
         self._expected_until_s = asyncio.get_running_loop().time() + EXPECTED_S

@@ -63,7 +63,7 @@ class UserCalls:
         """Write it to the log, together with the uses that are reported meanwhile."""
         roster, now_ms = self._cluster.machine.roster, self._now_ms()
         token = roster.token(used.key)
-        if token is None or used.has_expired or roster.machine_version < 7 or now_ms < token.used_ms + REPORT_S * 1000:
+        if token is None or used.has_expired or now_ms < token.used_ms + REPORT_S * 1000:
             return
         self._unsaved[used.key] = now_ms
         if self._is_saving:

@@ -6,12 +6,12 @@ from collections import Counter
 
 from msgspec.structs import replace
 
-from idunno.base.errors import Conflict, Incompatible
+from idunno.base.errors import Conflict
 from idunno.base.ids import check_label
 from idunno.coordinator.state_machine import fitting
 from idunno.features.doctor.api import CHECK_CONTAINERS, CheckContainers, Finding, Findings
 from idunno.features.doctor.core.containers import of_containers
-from idunno.models.hosted.containers import CONTAINERS_SINCE, own_architecture
+from idunno.models.hosted.containers import own_architecture
 from idunno.models.hosted.needs import Needs
 from idunno.node.services.container_support import EXAMINE_CONTAINERS, TRY_CONTAINERS
 from idunno.node.system.context import NodeContext
@@ -33,7 +33,6 @@ class ContainerSurvey:
     async def _on_workers(self, call: Call[AskWorkers]) -> ContainerWorkers:
         model, stated = check_label("model", call.request.model), call.request.needs
         machine = await self._node.cluster.read(left_s(call))
-        machine.roster.require_version(CONTAINERS_SINCE, "a container")
         needs = fitting.granted_needs(machine, model, stated, call.actor)
         if call.request.wait_s:  # for a node that does not respond, its last report counts
             present = machine.roster.present_nodes()
@@ -79,7 +78,6 @@ class ContainerSurvey:
         unchecked = [
             Finding("containers", "warning", f"they were not checked: {error}", "run this again", names[node])
             for node, error in errors.items()
-            if not isinstance(error, Incompatible)  # a release without containers
         ]
         machine = self._node.machine
         fit = {

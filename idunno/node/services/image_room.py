@@ -39,7 +39,7 @@ class ImageRoom:
         needs = fitting.granted_needs(machine, model, request.needs, call.actor)
         workers = present_nodes_for(machine, fitting.planned(machine, model, needs, call.actor))
         names = {node: machine.roster.name(node) for node in machine.roster.present_nodes()}
-        # A node that is silent, or of an earlier release, may have room.
+        # A node that is silent may have room.
         rooms, _ = await self._node.call_all(names, OWN_ROOM, request, timeout_s=ASK_S)
         disks = {name: rooms.get(node) for node, name in names.items()}
         if why := why_no_room(request.image, disks, [names[node] for node in workers], COPIES_WANTED):

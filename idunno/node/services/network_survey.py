@@ -36,7 +36,7 @@ class NetworkSurvey:
             return PortRefusals()
         timeout_s = min(SUPPORT_S, left_s(call) / 2)
         supports, silent = await self._node.call_all(workers, SUPPORT, Empty(), timeout_s=timeout_s)
-        if silent or any(map(takes, supports.values())):  # a silent or older node may take it too
+        if silent or any(map(takes, supports.values())):  # a silent node may take it too
             return PortRefusals()
         reasons = {machine.roster.name(node): support.limit for node, support in supports.items()}
         return PortRefusals(reasons, has_relay=any(support.has_relay for support in supports.values()))

@@ -6,10 +6,9 @@ A worker that the roster lists as failed gets its share too, since the test is t
 from __future__ import annotations
 
 import logging
-from contextlib import suppress
 from typing import Final
 
-from idunno.base.errors import Corrupt, Incompatible
+from idunno.base.errors import Corrupt
 from idunno.base.ids import NodeId
 from idunno.gateway.control.node_api import DEAL_ITEMS, Dealt, Items
 from idunno.node.system.context import NodeContext
@@ -39,9 +38,8 @@ class WorkerCheck:
         return Dealt({names[node]: count for node, count in counts.items()}, [names[node] for node in errors])
 
     async def _send(self, node: NodeId, hand: Items) -> int:
-        with suppress(Incompatible):  # an earlier release has responded that it lacks the method
-            if await self._node.peers.to(node).call(ECHO_ITEMS, hand, timeout_s=TIMEOUT_S) != hand:
-                raise Corrupt("it returned other items than it got")
+        if await self._node.peers.to(node).call(ECHO_ITEMS, hand, timeout_s=TIMEOUT_S) != hand:
+            raise Corrupt("it returned other items than it got")
         return len(hand.items)
 
     async def _echo(self, call: Call[Items]) -> Items:

@@ -238,7 +238,7 @@ def kept_misfit(field: Any, found: Any) -> InvalidArgument:
     file that has failed."""
     name, wider = field.name, wider_type(field.type, found)
     if FINAL not in marks(field) and (EMPTY in marks(field) or wider not in (None, field.type)):
-        advice = "run again to widen it, after `idunno upgrade` if that is due"
+        advice = "run again to widen it"
     else:
         correct = zone_advice(found, field.type) or "correct the file"
         why = "no type holds the values of both, so " if wider is not None else ""
@@ -259,7 +259,7 @@ def unite(request: UniteKept) -> Inspected:
         for name, own in zip(as_spelled_in(fields, schema.names), schema, strict=True):
             if name in fields or request.is_new or not _is_row_number(own):
                 fields[name] = _united(fields.get(name), own.with_name(name), request)
-    doubts = _widen(fields, guessed, schemas, request) if request.can_widen else {}
+    doubts = _widen(fields, guessed, schemas, request)
     for name in (name for name in before if _is_final(name, request)):
         fields[name] = _final(before[name], fields[name].type)
     late = [name for name, field in fields.items() if LATE in marks(field)]
@@ -287,8 +287,7 @@ def _united(fixed: Any, own: Any, request: UniteKept) -> Any:
     new = own.with_type(arrow_type(given)) if given else for_spark(portable(own))
     if fixed is None or FINER in marks(own) - marks(fixed):
         return _marked(new, marks(own) - {NEEDED} | {LATE})
-    may_change = request.is_new or request.can_widen or request.spec.format != "delta"  # its files must agree
-    is_guess = may_change and EMPTY in marks(fixed)
+    is_guess = EMPTY in marks(fixed)
     if EMPTY in marks(own):  # an empty list is no null, and needs a type of list
         needs_list = pa.types.is_nested(new.type) and not pa.types.is_nested(fixed.type)
         return fixed.with_type(new.type) if is_guess and needs_list else fixed
@@ -365,7 +364,7 @@ def _final(before: Any, wider: Any) -> Any:
 
 def _is_widened(before: Any, now: Any, request: UniteKept) -> bool:
     """Whether earlier parts have another type, apart from the new fields of a struct."""
-    if request.is_new or not request.can_widen:
+    if request.is_new:
         return False
     kinds = grown_type(before.type, now.type, fills_null=False), now.type
     one, other = (storable(now.name, kind) if request.spec.format == "delta" else kind for kind in kinds)

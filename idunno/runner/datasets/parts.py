@@ -162,9 +162,7 @@ class PartRows:
                 f"its column {name!r} has other values than its folder: rename one of them, or leave it out of --keep"
             )
         if not values and not name.startswith(INDEX) and column.null_count < len(column):
-            raise InvalidArgument(
-                f"it has a new column, {name!r}: run again to add it, after `idunno upgrade` if that is due"
-            )
+            raise InvalidArgument(f"it has a new column, {name!r}: run again to add it")
 
     def _kept_column(self, column: pa.ChunkedArray, field: pa.Field) -> pa.ChunkedArray:
         """The column with the field's type. JSON's cells of several types are text, and a chunk may

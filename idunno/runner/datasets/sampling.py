@@ -157,7 +157,7 @@ class Sampler:
                 rows = OTHERS_NS // (len(self._request.copies) - 1) // self._probe.row_ns
                 self._time_us(path, reader, self._plan, range(reader.count())[: max(1, rows)])
                 return
-            count = Count(path, "", self._rules, self._options, True, Scoring(reader.piece, spec, types, 0))
+            count = Count(path, "", self._rules, self._options, Scoring(reader.piece, spec, types, 0))
             counted = plan_source(self._model, count, reader, self._tasks.in_thread)
             plan = plan_of(self._model, self._model.policy_for(plans.decode(counted.plan).verdict), spec, reader, path)
             self._probe = self._measure(path, reader, plan)

@@ -16,7 +16,6 @@ from idunno.inputs.formats import has_index
 from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.ipc.control import EDGE_BYTES, Count, RowCount, Survey, Surveyed
 from idunno.models import options, parameters, plans
-from idunno.models.batching import IF_INDEPENDENT
 from idunno.models.hosted.web import NO_ROUTE, WEB
 from idunno.models.kinds.interface import Truncation
 from idunno.models.openai import GENERATING
@@ -99,15 +98,8 @@ def plan_source(model: BatchedModel, request: Count, source: Reader, in_thread: 
     truncation = model.truncation
     warning = model.note(head(), context) if truncation is None else _truncation_note(truncation, context, count, read)
     found = verdicts.check_job(model, context, count, read)
-    # Without a plan, the tasks have only the version's policy.
-    is_shared = found.is_decided and (
-        verdicts.applies_to_version(stored, found) or not (request.may_plan or stored.is_decided)
-    )
+    is_shared = found.is_decided and verdicts.applies_to_version(stored, found)
     plan = replace(verdicts.with_verdict(plan, found), task_rows=stepwise.task_rows(signature))
-    if not request.may_plan:
-        if found.whole and count > 1:
-            raise InvalidArgument(f"the model needs one call, which `idunno upgrade` allows; {IF_INDEPENDENT}")
-        plan = Plan()
     apart = found.note if count > 1 else ""
     note = one_line(
         "; ".join(filter(None, (unfilled, source.note, warning, apart))), characters_max=NOTE_CHARACTERS_MAX

@@ -47,20 +47,20 @@ class DeployModel(msgspec.Struct, frozen=True):
     # See DEPLOY_GUARDED.
     strict: bool = False  # the version must pass its replay
     rule: CanaryRule | None = None  # only with `trial`
-    keep_owner: bool = False  # the model keeps its owner; needs state machine version 7
-    # As in the command Deploy. Below state machine version 7 they are not recorded.
+    keep_owner: bool = False  # the model keeps its owner
+    # As in the command Deploy.
     source: str = ""
     fingerprint: str = ""
     followed: str = ""
-    has_example: bool = False  # it serves only after CHECK_EXAMPLE; needs state machine version 7
-    needs: StatedNeeds = StatedNeeds()  # the serving version supplies the rest; needs state machine version 7
+    has_example: bool = False  # it serves only after CHECK_EXAMPLE
+    needs: StatedNeeds = StatedNeeds()  # the serving version supplies the rest
     is_unattended: bool = False  # the files are from a watched folder, to which not only admins may write
-    must_answer: bool = False  # as in ModelRecord; below state machine version 8 it is not recorded
-    access: Access = NO_ACCESS  # needs state machine version 8
+    must_answer: bool = False  # as in ModelRecord
+    access: Access = NO_ACCESS
     sealed_env: bytes = b""  # the values of `access.env_file`, from `secret.seal`
-    replication: str = ""  # as in ModelRecord; needs state machine version 9
+    replication: str = ""  # as in ModelRecord
     is_upload: bool = False  # it came over HTTP; the node that receives it says so
-    knows_fetched: bool = False  # if the version lacks the fetched files of the serving one, that is intended
+    knows_fetched: bool = False  # a node of 0.8.0 needs it to be true
     settings: ModelConfig | None = None  # as in ModelRecord; needs state machine version 12
 
     @property
@@ -241,8 +241,8 @@ class PredictFile(msgspec.Struct, frozen=True):
     streaming: Streaming = "no"
     step_s: float = 0.0  # with streaming: the timeout for each chunk, since that of the call is for all
     options: bytes = b""  # models/options.py; see PREDICT_WITH_OPTIONS
-    tensors: bool = False  # the caller prefers the outputs as tensors; earlier releases ignore that
-    row_errors: bool = False  # it prefers an error for each bad row to a failure; 0.4.0 ignores that
+    tensors: bool = False  # the caller prefers the outputs as tensors
+    row_errors: bool = False  # it prefers an error for each bad row to a failure
 
 
 class OutputTensor(msgspec.Struct, frozen=True):
@@ -305,7 +305,7 @@ class Submit(msgspec.Struct, frozen=True):
     input_kind: str
     batch_size: int = 0
     options: bytes = b""  # models/options.py; see SUBMIT_WITH_OPTIONS
-    kept_ms: int = 0  # 0: the cluster's retention; needs state machine version 7
+    kept_ms: int = 0  # 0: the cluster's retention
     application: bool = False  # `model` names one, as GET_PIPELINE has said
     max_errors: str = "0"  # jobs/error_limit.py; it applies from state machine version 12 on
 

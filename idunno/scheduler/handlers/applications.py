@@ -14,7 +14,7 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.model_changes import check_undeploy
 from idunno.coordinator.state_machine.reading import may_read
 from idunno.coordinator.state_machine.schema import commands as c
-from idunno.coordinator.state_machine.schema.applications import check_modes, variants
+from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.coordinator.state_machine.schema.names import is_private, tracking_name
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord, awaits_example, deployer_of
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
@@ -73,14 +73,12 @@ class ApplicationCalls:
         request = call.request
         record = record_of(request.application)
         machine = await self._cluster.read(left_s(call))
-        check_modes(record, machine.roster.machine_version)
         for variant in variants(record):
             if machine.registry.find(variant.model) is None and not request.missing_models:
                 is_application = machine.applications.find(variant.model) is not None
                 what = "is an application, but a stage can only call models" if is_application else "is not deployed"
                 raise NotFound(f"application {record.name}: {variant.model} {what}; see `idunno models`")
-        accept = not request.missing_models and machine.roster.machine_version >= 7
-        return await self._propose(c.SetApplication(record, request.only_new, accept), call)
+        return await self._propose(c.SetApplication(record, request.only_new, not request.missing_models), call)
 
     async def remove(self, call: Call[DeleteApplication]) -> Empty:
         await self._propose(c.RemoveApplication(call.request.name), call)
@@ -181,10 +179,6 @@ class ApplicationCalls:
             raise Conflict(f"{why}: see `idunno logs --model {model}`, or abort it with `idunno rollback {model}`")
 
     async def _propose(self, command: c.Command, call: Call[_Change]) -> Changed:
-        since = c.SINCE[type(command)]
-        if self._cluster.machine.roster.machine_version < since:  # this node may lag
-            what = "a rule" if isinstance(command, c.SetRule) else "an application, a rollout or a change of settings"
-            (await self._cluster.read(left_s(call))).roster.require_version(since, what)
         request = call.request.request
         done, _ = await self._cluster.propose(command, actor=call.actor, request=request, timeout_s=left_s(call))
         return Changed(done.changed)

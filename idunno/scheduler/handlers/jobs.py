@@ -22,7 +22,7 @@ from idunno.base.ids import application_named, begun_by
 from idunno.coordinator.state_machine import job_targets
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.reading import sees_all
-from idunno.coordinator.state_machine.schema.commands import SINCE, CancelJob, ForgetJob, SubmitJob, SubmitRequest
+from idunno.coordinator.state_machine.schema.commands import CancelJob, ForgetJob, SubmitJob, SubmitRequest
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import JobRecord, TaskRecord
 from idunno.coordinator.state_machine.schema.team_commands import JOB
@@ -75,7 +75,6 @@ OUTPUT_ROW_BYTES: Final = 80
 OUTPUT_ERROR_MAX: Final = 300
 INPUT_BLOCKS_MAX: Final = 2_000
 """The most blocks in a job's input: each lease lists them all, which takes 200 KiB for 16 GiB."""
-RETENTION: Final = "setting how long jobs are kept"
 COALESCE_S: Final = 0.1
 """A long poll for a running job returns no sooner than this after the first change, so that a
 thousand completions a second do not cause a thousand responses."""
@@ -124,24 +123,19 @@ class JobCalls(Handlers):
                     f"input {request.input_name} has {stored.size} bytes in {len(stored.blocks)} "
                     f"blocks, but a job can have at most {INPUT_BLOCKS_MAX}: split it into several"
                 )
-        is_upgraded = machine.roster.machine_version >= 7
-        if request.kept_ms:
-            machine.roster.require_version(7, RETENTION)
-        if request.application:
-            job_targets.check_upgraded(machine)
-        is_shard = request.input_kind == "tar" and machine.roster.machine_version >= 8
+        _check_options(machine, request.options)
         command = SubmitJob(
             job=request.job,
             model=request.model,
             application=request.application,
             input_name=request.input_name,
             input_version=request.input_version,
-            input_kind=SHARD if is_shard else request.input_kind,
+            input_kind=SHARD if request.input_kind == "tar" else request.input_kind,
             batch_size=request.batch_size,
-            options=supported_options(machine, request.options),
+            options=request.options,
             kept_ms=request.kept_ms,
             # The error file of an OpenAI batch is made from its input.
-            drops_input=is_upgraded and options.decode(request.options).batch is None,
+            drops_input=options.decode(request.options).batch is None,
             max_errors=request.max_errors if machine.roster.machine_version >= STRICT_SINCE else "",
         )
         await self._cluster.propose(command, actor=call.actor, request=request.job, timeout_s=left_s(call))
@@ -149,14 +143,16 @@ class JobCalls(Handlers):
 
     async def submit_request(self, call: Call[DurableRequest]) -> JobInfo:
         request = call.request
-        since = SINCE[SubmitRequest]  # a leader of an older release could not even read the command
-        if self._cluster.machine.roster.machine_version < since:
-            (await self._cluster.read(left_s(call))).roster.require_version(since, "a durable request")
         if request.is_awaited:
             _check_not_awaiting_start(self._cluster.machine, request)
-        chosen = supported_options(self._cluster.machine, request.options)
+        _check_options(self._cluster.machine, request.options)
         command = SubmitRequest(
-            request.job, request.name, request.input_version, request.input_kind, request.digest, options=chosen
+            request.job,
+            request.name,
+            request.input_version,
+            request.input_kind,
+            request.digest,
+            options=request.options,
         )
         await self._cluster.propose(command, actor=call.actor, request=request.job, timeout_s=left_s(call))
         return await self._read(call, request.job)
@@ -263,19 +259,11 @@ def _kept_version(machine: ClusterStateMachine, job: JobRecord, model: str, vers
     return version if record is not None and record.created_ms <= job.submitted_ms else 0
 
 
-def supported_options(machine: ClusterStateMachine, encoded: bytes) -> bytes:
-    """Nodes of earlier releases cannot read a command with options. Raises Conflict if the job
-    needs them, InvalidArgument."""
+def _check_options(machine: ClusterStateMachine, encoded: bytes) -> None:
+    """Raises InvalidArgument, and Conflict if a node of 0.8.0 would misread them."""
     chosen = options.decode(encoded)
     if set(chosen.drop) != set(chosen.keep):
         machine.roster.require_version(STRICT_SINCE, drop_option(chosen.keep))
-    if chosen.names:
-        machine.roster.require_version(8, "naming the columns of an input")
-    if machine.roster.machine_version >= 6:
-        return encoded
-    if msgspec.structs.replace(chosen, columnar=False) != options.NO_OPTIONS:
-        machine.roster.require_version(6, "a parameter or a chosen column")
-    return b""
 
 
 def _check_not_awaiting_start(machine: ClusterStateMachine, request: DurableRequest) -> None:

@@ -28,25 +28,20 @@ from idunno.coordinator.state_machine import fitting, trust
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.model_changes import check_sleep_allows
 from idunno.coordinator.state_machine.schema.commands import (
-    SINCE,
     Deploy,
-    Promote,
     Rollback,
     SetBatchSize,
     SetLoaded,
     SetStopped,
     Undeploy,
 )
-from idunno.coordinator.state_machine.schema.records import UPSTREAM, ModelFile, ModelRecord, deployer_of
+from idunno.coordinator.state_machine.schema.records import ModelFile, ModelRecord, deployer_of
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.registry_checks import logged_files
-from idunno.models.fetched.record import INDEX_PATH
 from idunno.models.hosted.access import NO_ACCESS
-from idunno.models.hosted.config import CONFIG_SINCE, LASTING_SINCE, ModelConfig
+from idunno.models.hosted.config import LASTING_SINCE, ModelConfig
 from idunno.models.hosted.devices import why_not_on_gpu
-from idunno.models.hosted.replication import REPLICATION_SINCE, WorkerCounts
-from idunno.models.hosted.volumes import VOLUMES_SINCE
-from idunno.models.hosted.web import WEB
+from idunno.models.hosted.replication import WorkerCounts
 from idunno.scheduler.api.calls import (
     BATCH_SIZE,
     CHECK_NEEDS,
@@ -163,21 +158,10 @@ class ModelCalls(Handlers):
             raise NotLeader("this node is not the scheduler yet")
         check_kind(request.runtime)
         machine = self._cluster.machine
-        for is_used, since, what in (
-            (request.trial is not None, SINCE[Promote], "a canary or a shadow"),
-            (request.is_guarded, 6, "a strict deploy" if request.strict else "a rule"),
-            (request.runtime == UPSTREAM, 6, "a model that names a server"),
-            (request.keep_owner, 7, "keeping a model's owner"),
-            (request.has_example, 7, "checking an example"),
-            (bool(request.access) or request.runtime == WEB, 8, "a web app, a secret or a port"),
-            (bool(request.replication), REPLICATION_SINCE, "an app with one process"),
-            (request.settings is not None, LASTING_SINCE, "a deploy whose variables last"),
-        ):
-            if is_used:
-                machine.roster.require_version(since, what)
+        if request.settings is not None:
+            machine.roster.require_version(LASTING_SINCE, "a deploy whose variables last")
         files = tuple(_file(machine, f.path, f.name, f.version) for f in request.files)
         _check_limits(machine, request.model, files)
-        _check_keeps_fetched(machine, request)
         request.needs.check_reservable()
         needs = fitting.granted_needs(machine, request.model, request.needs, actor)
         if request.access and request.is_unattended:
@@ -194,7 +178,7 @@ class ModelCalls(Handlers):
         command = Deploy(
             model=request.model,
             runtime=request.runtime,
-            files=logged_files(files, machine.roster.machine_version),
+            files=logged_files(files),
             workers_wanted=request.workers,
             batch_size=request.batch_size,
             weight=round(request.weight * 1000),
@@ -206,12 +190,12 @@ class ModelCalls(Handlers):
             keep_owner=request.keep_owner,
             has_example=request.has_example,
             needs=needs,
-            must_answer=request.must_answer and machine.roster.machine_version >= 8,
-            access=request.access or NO_ACCESS,  # msgspec omits only the default itself, and 0.4.0 lacks the field
+            must_answer=request.must_answer,
+            access=request.access or NO_ACCESS,  # msgspec omits only the default itself
             sealed_env=request.sealed_env,
             settings=request.settings,
             replication=request.replication,
-            is_indirect=_is_indirect(request) and machine.roster.machine_version >= CONFIG_SINCE,
+            is_indirect=_is_indirect(request),
             assign=(),
         )
         command = trust.marked_if_admins(machine, command, actor)
@@ -226,11 +210,10 @@ class ModelCalls(Handlers):
             await self._check_fit(request.model, f"{request.model} is not deployed", placed, timeout_s)
             if why := gpu_room.why_all_reserved(machine, placed):
                 raise Conflict(f"{request.model} is not deployed, because {why}")
-        command = msgspec.structs.replace(command, assign=self._first_workers(placed, actor.name))
-        if machine.roster.machine_version >= 7:
-            command = msgspec.structs.replace(
-                command, source=request.source, fingerprint=request.fingerprint, followed=request.followed
-            )
+        assign = self._first_workers(placed, actor.name)
+        command = msgspec.structs.replace(
+            command, assign=assign, source=request.source, fingerprint=request.fingerprint, followed=request.followed
+        )
         if needs.gpus and is_new:
             version = await self._deploy_on_gpus(command, placed, actor, request.request, timeout_s)
         else:
@@ -304,7 +287,6 @@ class ModelCalls(Handlers):
         async def here(call: Call[RollbackModel], timeout_s: float) -> ModelInfo:
             machine = self._cluster.machine
             serving = machine.registry.get(request.model)
-            machine.roster.require_version(SINCE[Rollback], "a rollback")
             to = request.to or machine.registry.rollback_target(request.model)
             target = machine.registry.version(request.model, to) or serving
             if target is not serving and not machine.registry.earlier_result(request.model, request.request):
@@ -321,7 +303,6 @@ class ModelCalls(Handlers):
         request, actor = call.request, call.actor
         machine = self._cluster.machine
         record = machine.registry.get(request.model)
-        machine.roster.require_version(SINCE[SetLoaded], "loading or unloading a model")
         assign: tuple[NodeId, ...] = ()
         if request.loaded:
             machine.registry.check_not_stopped(request.model)
@@ -334,7 +315,6 @@ class ModelCalls(Handlers):
     async def set_stopped(self, call: Call[StopModel], timeout_s: float) -> ModelInfo:
         request, machine = call.request, self._cluster.machine
         record = machine.registry.get(request.model)
-        machine.roster.require_version(SINCE[SetStopped], "stopping or starting a model")
         assign: tuple[NodeId, ...] = ()
         obstacle = ""
         if not request.stopped and record.state != "deployed":
@@ -429,8 +409,6 @@ class ModelCalls(Handlers):
         )
 
     async def undeploy(self, call: Call[UndeployModel]) -> Empty:
-        if call.request.delete_volume:
-            (await self._cluster.read(left_s(call))).roster.require_version(VOLUMES_SINCE, "a volume")
         command = Undeploy(call.request.model, call.request.delete_volume)
         await self._cluster.propose(command, actor=call.actor, request=call.request.request, timeout_s=left_s(call))
         return Empty()
@@ -444,13 +422,6 @@ class ModelCalls(Handlers):
         except IdunnoError as error:
             raise Unconfirmed(f"the batch size is set; {request.model} cannot be read: {error}") from None
         return model_info(machine, machine.registry.get(request.model))
-
-
-def _check_keeps_fetched(machine: ClusterStateMachine, request: DeployModel) -> None:
-    """A client of 0.5.0 would drop them without a word. Raises Conflict."""
-    serving = machine.registry.find(request.model)
-    if serving and not request.knows_fetched and any(file.path == INDEX_PATH for file in serving.files):
-        raise Conflict(f"{request.model} has fetched files, which this client would drop: upgrade idunno here")
 
 
 def _is_indirect(request: DeployModel) -> bool:

@@ -21,7 +21,7 @@ from idunno.scheduler.api.retention import (
     OldJobs,
     PutRetention,
 )
-from idunno.scheduler.handlers.jobs import JOBS_SHOWN, RETENTION, visible
+from idunno.scheduler.handlers.jobs import JOBS_SHOWN, visible
 from idunno.wire.calls import Call, Registrar, Role, left_s
 
 SLICE: Final = 2_000
@@ -45,7 +45,6 @@ class RetentionCalls:
 
     async def set(self, call: Call[PutRetention]) -> JobRetention:
         request = call.request
-        (await self._cluster.read(left_s(call))).roster.require_version(7, RETENTION)
         command = RetainJob(request.job, request.kept_ms) if request.job else RetainJobs(request.kept_ms)
         await self._cluster.propose(command, actor=call.actor, request=request.request, timeout_s=left_s(call))
         return JobRetention(request.kept_ms)

@@ -101,14 +101,12 @@ class WorkerCalls:
         # numbers.
         if not job.batch_size:
             size = max(size, least_queries(request.queries, TASKS_MAX))
-        command = PlanJob(request.job, request.queries, size)
-        if machine.roster.machine_version >= 5:
-            command = msgspec.structs.replace(command, rules=request.rules, note=request.note, call_us=cost.call_us)
+        command = PlanJob(
+            request.job, request.queries, size, rules=request.rules, note=request.note, call_us=cost.call_us
+        )
         leading.dispatch.reporting(request.job, PLAN, request.node)
         try:
-            if machine.roster.machine_version >= 6:
-                command = _with_plan(command, request)
-            await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
+            await self._cluster.propose(_with_plan(command, request), actor=call.actor, timeout_s=left_s(call))
         except PERMANENT_ERRORS as error:
             await self._cluster.propose(
                 FailAttempt(request.job, PLAN, request.node, len(job.plan_attempts), str(error), fatal=True),
@@ -175,10 +173,14 @@ class WorkerCalls:
         if not request.fatal and leading.dispatch.leave(request.job, request.task, request.node):
             return Empty()  # another worker is at the same attempt, too
         command = FailAttempt(
-            request.job, request.task, request.node, request.attempt, self._error_of(request), fatal=request.fatal
+            request.job,
+            request.task,
+            request.node,
+            request.attempt,
+            self._error_of(request),
+            fatal=request.fatal,
+            ends_job=request.ends_job,
         )
-        if request.ends_job and self._cluster.machine.roster.machine_version >= 6:
-            command = msgspec.structs.replace(command, ends_job=True)
         leading.dispatch.reporting(request.job, request.task, request.node)
         try:
             await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
@@ -210,11 +212,11 @@ class WorkerCalls:
         is_alone = len(self._cluster.machine.roster.nodes()) == 1
         is_final = (
             request.is_final or request.lacks_python or (request.recurs and is_alone) or self._was_last_chance(request)
-        ) and self._cluster.machine.roster.machine_version >= 5
+        )
         outage_ms = self._outage_ms(request)
-        command = ReportWorker(request.model, request.version, request.node, request.error, outage_ms, is_final)
-        if self._cluster.machine.roster.machine_version >= 6:
-            command = msgspec.structs.replace(command, replay=request.replay)
+        command = ReportWorker(
+            request.model, request.version, request.node, request.error, outage_ms, is_final, replay=request.replay
+        )
         await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
         return Empty()
 
@@ -234,7 +236,7 @@ class WorkerCalls:
         """For how long the serving version was unavailable."""
         machine = self._cluster.machine
         serving = machine.registry.find(report.model) if report.displaced_ms else None
-        if serving is None or serving.version == report.version or machine.roster.machine_version < 5:
+        if serving is None or serving.version == report.version:
             return 0
         holders = {worker.node for worker in serving.workers if worker.state == "ready"}
         present = set(machine.roster.present_nodes())
@@ -270,12 +272,7 @@ class WorkerCalls:
 def _with_plan(command: PlanJob, report: PlanDone) -> PlanJob:
     """Rows that may belong together are one task, whatever the batch size. Raises InvalidArgument
     if they are too many for one call."""
-    content, rows_max = report.plan, report.whole_rows
-    if not rows_max and (plan := plans.decode(content)).verdict is not None and plan.verdict.whole:
-        # A worker of an earlier release would split the job if a sample has passed.
-        content = plans.encode(msgspec.structs.replace(plan, one_call=True))
-        rows_max = plans.one_call_rows(report.queries, len(plan.schema or ()) or 1, 0)
-    if not rows_max:
-        return msgspec.structs.replace(command, plan=content)
-    plans.check_one_call(report.queries, rows_max)
-    return msgspec.structs.replace(command, plan=content, whole=True, task_queries=report.queries)
+    if not report.whole_rows:
+        return msgspec.structs.replace(command, plan=report.plan)
+    plans.check_one_call(report.queries, report.whole_rows)
+    return msgspec.structs.replace(command, plan=report.plan, whole=True, task_queries=report.queries)

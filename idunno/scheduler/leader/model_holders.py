@@ -206,10 +206,8 @@ class ModelHolders:
                 serving = machine.registry.get(model).version
                 why = f"{record.unloaded_by} has unloaded it" if record.unloaded_by else f"version {serving} serves"
                 return holders.unload(record, f"{why}, and no job needs version {version}")
-        elif record.state == "failed":
-            has_served = record.before != NEVER_SERVED and machine.roster.machine_version >= 5
-            if record is pending or not has_served:  # its deploy or rollback has reported failure
-                return []
+        elif record.state == "failed" and (record is pending or record.before == NEVER_SERVED):
+            return []  # its deploy or rollback has reported failure
         source = self._moves_from.get((model, version))
         name, zone = machine.roster.name, machine.roster.zone
         commands = holders.changes(record, able, present, load, name, zone, retried, paused, source)

@@ -138,7 +138,7 @@ class OpenPolls:
         if lease.task != PLAN:
             task = machine.ledger.task(record.job, lease.task)
             first, last = task.first, task.last
-        elif machine.roster.machine_version >= 5:
+        else:
             record = msgspec.structs.replace(record, rules=RULES)
         return LeaseMessage(
             job=record.job,
@@ -157,7 +157,7 @@ class OpenPolls:
             poison=self._dispatch.poison.of(record.job, lease.task),
             options=record.options,
             plan=record.plan,
-            may_plan=machine.roster.machine_version >= 6,
+            may_plan=True,
             is_dataset=record.dataset is not None,
             pipeline=None if record.application is None or record.application.is_plain else record.application,
         )

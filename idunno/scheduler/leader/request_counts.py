@@ -12,7 +12,7 @@ from typing import Final
 
 from idunno.base.latency import Timing, TimingTotal, merge
 from idunno.coordinator.ports import Cluster
-from idunno.coordinator.state_machine.schema.commands import SINCE, CountQueries
+from idunno.coordinator.state_machine.schema.commands import CountQueries
 from idunno.scheduler.core.common.messages import Demand
 from idunno.scheduler.core.common.rates import WINDOW_MS
 from idunno.scheduler.leader.proposals import Proposals
@@ -47,8 +47,7 @@ class RequestCounts:
         return written if more is None else merge(written, more.record())
 
     def tick(self, now_ms: int) -> None:
-        may_write = self._cluster.machine.roster.machine_version >= SINCE[CountQueries]
-        if self._unwritten and now_ms >= self._due_ms and may_write:
+        if self._unwritten and now_ms >= self._due_ms:
             if len(self._unwritten) <= MODELS_MAX:
                 self._due_ms = now_ms + WINDOW_MS
             self._proposals.begin(("count",), self._write())

@@ -17,7 +17,6 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import LinkFile
 from idunno.coordinator.state_machine.schema.names import (
     MODELS,
-    PRIVATE_SINCE,
     behind,
     model_directory,
     model_of,
@@ -37,7 +36,6 @@ async def reuse(coordinator: Coordination, where: Where, call: Call[Reuse]) -> R
     if len(names) > MODEL_FILES_MAX:
         raise InvalidArgument(f"{len(names):,} files are too many to reuse at once: name at most {MODEL_FILES_MAX:,}")
     machine = await coordinator.read(left_s(call))
-    machine.roster.require_version(PRIVATE_SINCE, "a container's image")
     sources = await _uploads_of(machine, call.actor.name, {basename(name) for name in names})
     made = []
     for name in names:

@@ -44,7 +44,6 @@ class InputTable(NamedTuple):
 async def input_table(run: Run, listing: Listing, last: Manifest | None, pulled_in: Collection[str]) -> InputTable:
     """`pulled_in`: by a run that has not succeeded. Raises InvalidArgument."""
     folder, offload = listing.folder, run.runs.offload
-    run.require_version(8, "reading a Delta Lake table")
     if not run.spec.delete:
         advice = "choose another output, without --no-delete" if last and last.parts else "leave out --no-delete"
         raise InvalidArgument(f"Delta Lake moves rows to new files, whose results would be there twice: {advice}")
@@ -59,7 +58,7 @@ async def input_table(run: Run, listing: Listing, last: Manifest | None, pulled_
         traced = await offload(partial(history.trace, [move for entry in entries for move in entry.moves], pulled_in))
         if traced.is_complete:
             break
-    return InputTable(folder, listed, snapshot, history, traced if run.can_copy else traced._replace(pulled_in=[]))
+    return InputTable(folder, listed, snapshot, history, traced)
 
 
 async def inputs_of(run: Run, table: InputTable) -> Inputs:

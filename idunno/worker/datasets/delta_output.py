@@ -25,7 +25,6 @@ from idunno.jobs.datasets.delta import (
 from idunno.jobs.datasets.log_entries import LogEntry
 from idunno.jobs.datasets.manifest import Manifest, Part, with_recipe_of_parts
 from idunno.jobs.datasets.selection import Selection
-from idunno.jobs.datasets.spec import COPIES_SINCE
 from idunno.jobs.store import Entry
 from idunno.worker.datasets.delta_log import footers_of, latest_entries, open_log
 from idunno.worker.datasets.run import Run
@@ -57,8 +56,6 @@ async def output_table(run: Run, manifest: Manifest | None, output: Mapping[str,
         table, is_explained = await offload(partial(_traced, version, log, described, manifest, entries))
         if is_explained:
             break
-    if (table.bundles or table.is_restored) and not _overwrites(run):
-        run.require_version(COPIES_SINCE, "continuing a Delta table that was compacted or restored")
     return table
 
 

@@ -73,7 +73,7 @@ async def draft_of(
         types=types,
         is_fixed=is_fixed,
         is_as_pandas=True,
-        first_kept=first_kept if run.is_upgraded else None,
+        first_kept=first_kept,
         cost=cost,
         delta_columns=_delta_columns(inputs, last),
         delta_table=table.table if table else "",

@@ -46,7 +46,6 @@ async def with_kept_columns(
     failed: Container[str],
     *,
     is_new: bool,
-    can_widen: bool,
 ) -> tuple[RunPlan, str]:
     """The plan with those columns, and a note. `layouts`: of the files opened so far. Raises
     InvalidArgument if the output's format cannot store its columns or keys."""
@@ -61,7 +60,7 @@ async def with_kept_columns(
         return plan, ""
     is_text = bool(schemas) and inputs.kind not in ("", "parquet")
     inspector = source.inspectors.texts if is_text else source.inspectors.footers  # whichever runs already
-    request = UniteKept(plan.manifest.types.kept, schemas, spec, is_new, inputs.keys, can_widen)
+    request = UniteKept(plan.manifest.types.kept, schemas, spec, is_new, inputs.keys)
     united = await inspector.inspect(request)
     if misfits := await _new_misfits(source, inputs, found, schemas, united.doubts, failed):
         united = await inspector.inspect(request := replace(request, misfits=misfits))

@@ -95,7 +95,7 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
 async def _earlier(run: Run, found: Survey) -> tuple[Earlier, str]:
     """What is there of the last run's parts, and a note."""
     inputs, last = found.inputs, found.last
-    earlier = Earlier(found.output, last.compacted if last else (), can_copy=run.can_copy)
+    earlier = Earlier(found.output, last.compacted if last else ())
     if last is None or not run.spec.check_paths or run.spec.all:
         return earlier, ""
     source = run.source(inputs.folder, inputs.kind, inputs.delta, inputs.padded)
@@ -129,10 +129,8 @@ async def _plan(
     warm_up(run, inputs, planner.expected_splits)
     layouts = await _layouts(run, source, inputs, planner.to_divide)
     plan = await offload(partial(planner.plan, layouts))
-    if not run.is_upgraded:
-        return plan, planner, ""
     plan, note = await with_kept_columns(
-        plan, spec, source, inputs, layouts, failed_inputs(manifest), is_new=draft.is_new, can_widen=run.can_copy
+        plan, spec, source, inputs, layouts, failed_inputs(manifest), is_new=draft.is_new
     )
     if plan.manifest.widenings != manifest.widenings:  # the earlier parts need the new types too
         manifest = replace(manifest, types=plan.manifest.types, widenings=plan.manifest.widenings)

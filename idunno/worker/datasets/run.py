@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, NotReady
+from idunno.base.errors import IdunnoError, InvalidArgument, NotReady
 from idunno.base.ids import NodeId
 from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
@@ -20,7 +20,7 @@ from idunno.jobs.datasets.delta import DeltaInput
 from idunno.jobs.datasets.manifest import Outcomes
 from idunno.jobs.datasets.pieces import Kind, options_of
 from idunno.jobs.datasets.selection import Selection
-from idunno.jobs.datasets.spec import COPIES_SINCE, DatasetSpec
+from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.jobs.datasets.stored_plan import Split, StoredPlan
 from idunno.jobs.store import Stores
 from idunno.models import options
@@ -140,21 +140,12 @@ class Run:
         self.needs_one_file = not self.spec.per_file and any(one and one.batching.whole for one in readers)
         if self.needs_one_file:
             self.spec = msgspec.structs.replace(self.spec, per_file=True)
-        self.is_upgraded = runs.coordinator.machine.roster.machine_version >= 8  # no node of 0.4.0 takes part
-        self.can_copy = runs.coordinator.machine.roster.machine_version >= COPIES_SINCE  # nor of 0.5.0
         self.selection = Selection(self.spec)
         self.options = options.encode(options_of(self.spec))
         self.has_media_column = bool(self.spec.column) and takes_media(self.signature)
         self.store = runs.stores.of(record.client)
         self.scratch = scratch
         self.output = Output(self.store, self.spec.output, self.scratch, lambda: runs.confirm(lease))
-
-    def require_version(self, since: int, what: str) -> None:
-        """Raises InvalidArgument below this state machine version, so that no attempt follows."""
-        try:
-            self.runs.coordinator.machine.roster.require_version(since, what)
-        except Conflict as error:
-            raise InvalidArgument(str(error)) from error
 
     async def split(self) -> tuple[StoredPlan, Split]:
         """The run's plan, and the task's split in it."""

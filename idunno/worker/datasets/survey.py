@@ -7,7 +7,6 @@ from functools import partial
 from typing import NamedTuple
 
 from idunno.base.errors import InvalidArgument
-from idunno.formats.detection import ZSTD_SUFFIXES
 from idunno.formats.table_parts import DELTA_ADVICE
 from idunno.jobs.datasets import keys
 from idunno.jobs.datasets import manifest as manifests
@@ -97,9 +96,6 @@ def _check_same_input(run: Run, last: Manifest, inputs: Inputs) -> None:
 
 def _check_options(run: Run, inputs: Inputs) -> None:
     spec = run.spec
-    has_zstd = inputs.kind in ("csv", "jsonl") and any(file.name.endswith(ZSTD_SUFFIXES) for file in inputs.files)
-    if run.has_media_column or inputs.kind == "shards" or has_zstd:
-        run.require_version(8, "a dataset of shards or zstd files, or with a column of media,")
     if inputs.kind in WITHOUT_COLUMNS and (spec.column or spec.names or set(spec.keep) - {"file", *inputs.keys}):
         raise InvalidArgument(
             "each file of this input is one row, which has no columns: leave out --keep, --column and --names, or "
@@ -140,7 +136,7 @@ async def _settle_keys(
 ) -> tuple[Inputs, Manifest | None]:
     """The inputs with typed keys, and the manifest in which parts of misread keys are pending."""
     fixed = last.options if last and manifests.has_parts(output) else {}
-    rules = keys.KeyRules(run.spec, fixed, keys.named_columns(run.spec, run.readers), run.is_upgraded)
+    rules = keys.KeyRules(run.spec, fixed, keys.named_columns(run.spec, run.readers))
     if last is not None and last.first_kept is None:
         last = await run.runs.offload(partial(keys.with_null_folders_pending, last, rules))
     return await run.runs.offload(partial(keys.with_key_types, inputs, rules)), last

@@ -80,7 +80,7 @@ class OneModel:
     async def plan(self, file: InputFile, fetch: FetchRows) -> PlanDone:
         host, probe = self._host, CostProbe()
         async with self._state.slot(host), open_session(self._state, host) as session:
-            count = await session.count(file, self._lease.rules, may_plan=self._lease.may_plan)
+            count = await session.count(file, self._lease.rules)
             rows_max = min(count.queries, CALL_QUERIES)
             has_fixed_size = count.whole_rows or self._api in GENERATING or host.is_stepwise
             may_probe = not has_fixed_size and not host.restarts.settings.volumes  # each row may write

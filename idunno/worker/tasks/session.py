@@ -57,10 +57,10 @@ class ModelSession:
         runner = await self._processes.living()
         return (await runner.survey(request, timeout_s=self._processes.limit_s)).ranges
 
-    async def count(self, file: InputFile, rules: str, *, may_plan: bool = True, is_part: bool = False) -> RowCount:
+    async def count(self, file: InputFile, rules: str, *, is_part: bool = False) -> RowCount:
         """Count the rows, and store what they show about the model's batching."""
         runner = await self._processes.living()
-        request = Count(file.path, file.kind, rules, file.options, may_plan, file.split, is_part)
+        request = Count(file.path, file.kind, rules, file.options, file.split, is_part)
         self._rehearse(request)
         count = await runner.count(request, timeout_s=self._processes.limit_s)
         if count.signature is not None:

@@ -15,7 +15,7 @@ from idunno.coordinator.state_machine.schema.dataset_commands import CompleteSpl
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Receipt
 from idunno.ipc.control import TaskResult
-from idunno.jobs.datasets.notes import NOTES_SINCE, Note, Notes, has_room
+from idunno.jobs.datasets.notes import Note, Notes, has_room
 from idunno.jobs.datasets.reuse import EMPTIED
 from idunno.jobs.datasets.stored_plan import Split
 from idunno.scheduler.core.common.messages import DATASET_TASK_DONE, TASK_DONE, DatasetTaskDone, TaskDone
@@ -91,16 +91,20 @@ class DatasetParts:
             raise InvalidArgument(EMPTIED)
         if not result.size:  # JSON Lines without a row
             await run.scratch.clear(path)
-        notes, machine = Notes(), run.runs.coordinator.machine
-        notes.extend(result.notes if machine.roster.machine_version >= NOTES_SINCE else [])
+        notes = Notes()
+        notes.extend(result.notes)
         errors = (await carry_over(run, split.carry, plan.types, path)).errors if split.carry else result.errors
         if errors < result.errors:
             notes.add(f"{result.errors - errors} rows would fail now, and keep their earlier results")
-        receipt = Receipt("", result.done + result.errors, errors, notes.counts)
-        if run.can_copy:
-            referenced = file.split.piece.referenced if file.split else None
-            versions = referenced.versions if referenced else ""
-            receipt = replace(receipt, referenced=versions, file_rows=_file_rows(split, result))
+        referenced = file.split.piece.referenced if file.split else None
+        receipt = Receipt(
+            "",
+            result.done + result.errors,
+            errors,
+            notes.counts,
+            referenced=referenced.versions if referenced else "",
+            file_rows=_file_rows(split, result),
+        )
         known = run.dataset.notes
         new = {cause: one for cause, one in notes.first.items() if cause not in known and has_room(known.values(), one)}
         return await self._publish(split, receipt, result.timing, new)
@@ -115,7 +119,7 @@ class DatasetParts:
 
     async def _publish(self, split: Split, receipt: Receipt, timing: Timing, notes: dict[str, Note]) -> Report:
         run, path, is_delta = self._run, self._state.out_path, self._run.spec.format == "delta"
-        digest = await run.scratch.digest(path) if run.can_copy and not is_delta else ""
+        digest = "" if is_delta else await run.scratch.digest(path)
         version = await run.output.write_part(split.part, path, split.replaces, is_final=is_delta)
         receipt = replace(receipt, version=version, digest=digest)
         done = CompleteSplit(run.lease.job, run.node, run.lease.task, receipt, split.files, split.rows, timing, notes)

@@ -15,7 +15,7 @@ from idunno.base.errors import DiskFailed, IdunnoError
 from idunno.base.times import slow_link_s
 from idunno.coordinator.state_machine.schema.names import volume_directory
 from idunno.coordinator.state_machine.schema.volumes import RecordCopy, ReleaseVolume, VolumeCopy, VolumeRecord
-from idunno.models.hosted.volumes import BUSY, CLEAN, HISTORY_SINCE, KILLED
+from idunno.models.hosted.volumes import BUSY, CLEAN, KILLED
 from idunno.sandbox.host import folders
 from idunno.sandbox.volumes.layout import MIRROR, RELEASED
 from idunno.sandbox.volumes.parts import Part
@@ -127,10 +127,10 @@ class Copies:
     def _now(self, consistency: str) -> VolumeCopy:
         """A copy of this moment, still without its files."""
         holding = self._holding
-        copy = VolumeCopy(holding.record.next_copy, holding.node.now_ms(), 0, ())
-        if holding.machine.roster.machine_version < HISTORY_SINCE:
-            return copy
-        return replace(copy, version=holding.machine.registry.get(holding.model).version, consistency=consistency)
+        version = holding.machine.registry.get(holding.model).version
+        return VolumeCopy(
+            holding.record.next_copy, holding.node.now_ms(), 0, (), version=version, consistency=consistency
+        )
 
     async def _store(self, helper: Helper, copy: VolumeCopy) -> VolumeCopy | None:
         """Upload the parts that the store lacks. None: the last copy is the same."""

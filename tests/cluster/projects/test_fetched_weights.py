@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import msgspec
 import pyarrow as pa
 import pytest
 
 import idunno
-from idunno.base.errors import Conflict, PermissionDenied
-from idunno.client.deploy import submitting
+from idunno.base.errors import PermissionDenied
 from idunno.client.fetching import warming
 from idunno.sandbox.child.confine import why_any_port
 from tests.cluster.harness import Cluster, until
@@ -51,13 +49,6 @@ def test_a_rollback_restores_the_old_weights_and_no_worker_asks_the_hub(tmp_path
         with log_in(cluster, "ada") as ada, pytest.raises(PermissionDenied, match="private"):
             ada.predictor("m", local=True, trust=True)
         assert hub.requests == []
-
-        message = submitting._message  # as 0.5.0 sends it
-        monkeypatch.setattr(
-            submitting, "_message", lambda *given: msgspec.structs.replace(message(*given), knows_fetched=False)
-        )
-        with pytest.raises(Conflict, match="upgrade idunno"):
-            client.deploy("m", project, fetch=False)
 
         assert list(cluster.directory.glob("n1/fetched/*"))
         client.undeploy("m")

@@ -269,7 +269,7 @@ def test_a_task_of_dataframe_code_that_an_earlier_release_has_split_is_refused(s
 def planned(served, rows):
     """The verdict on a job."""
     (path := served.work / "rows.json").write_text(json.dumps(rows))
-    return plans.decode(served.child.handle(Count(str(path), "json", "2", may_plan=True)).plan).verdict
+    return plans.decode(served.child.handle(Count(str(path), "json", "2")).plan).verdict
 
 
 def test_a_new_job_is_checked_on_rows_from_across_its_input(serve):

@@ -37,7 +37,7 @@ class Job:
         path.write_bytes(content if isinstance(content, bytes) else content.encode())
         self._model, self._out = model, folder / "output"
         self._tasks = Tasks(lambda: False, TimeSlicer(), lambda call: call())
-        count = plan_job(model, Count(str(path), kind, "2", options, True), self._tasks.sources, self._tasks.in_thread)
+        count = plan_job(model, Count(str(path), kind, "2", options), self._tasks.sources, self._tasks.in_thread)
         self.rows, self.note = count.queries, count.note
         self._request = partial(Run, str(path), kind, rules=count.rules, options=options, plan=count.plan)
 

@@ -5,9 +5,8 @@ from functools import partial
 
 import pytest
 
-from idunno.base.errors import Incompatible, ModelFailed
+from idunno.base.errors import ModelFailed
 from idunno.coordinator.api import STATUS, Status
-from idunno.features.health.service.exchange import HealthExchange
 from tests.simulation.fakes import models
 from tests.simulation.online import MODEL
 from tests.simulation.scenario import make
@@ -77,18 +76,3 @@ def test_the_leader_lists_a_follower_that_has_left_consensus():
         ]
 
     make("refused", 3, clients=0).world.run(story)
-
-
-def test_nodes_of_the_last_release_do_not_hold_the_check_up(monkeypatch):
-    async def unknown(self, call):
-        raise Incompatible("no such method")
-
-    monkeypatch.setattr(HealthExchange, "_report", unknown)
-
-    async def story(world):
-        world.start()
-        leader = await world.has_leader()
-        await asyncio.sleep(15)
-        assert (await status_at(world, leader)).unsettled == []
-
-    make("older", 3, clients=0).world.run(story)

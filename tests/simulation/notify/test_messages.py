@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from idunno.base.errors import Exhausted, IdunnoError
+from idunno.base.errors import Exhausted
 from idunno.features.notify import api
 from idunno.features.notify.core.damping import RESTART_S
 from idunno.features.notify.service import notifier, process
@@ -220,12 +220,3 @@ def test_targets_are_bounded_and_fail_visibly_without_their_key(hook):
         assert all("key" in one.error for one in (await call(world, api.TEST, Empty())).targets)
 
     run(story, 1)
-
-
-def test_nothing_is_stored_before_the_upgrade(hook):
-    async def story(world):
-        world.start()
-        with pytest.raises(IdunnoError, match="upgrade"):
-            await call(world, api.ADD, api.NewTarget(CHAT))
-
-    make("old", 1, clients=0, machine_version=7).world.run(story)

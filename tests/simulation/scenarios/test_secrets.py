@@ -3,10 +3,9 @@
 import asyncio
 from functools import partial
 
-import msgspec
 import pytest
 
-from idunno.base.errors import Conflict, ModelFailed, PermissionDenied
+from idunno.base.errors import ModelFailed, PermissionDenied
 from idunno.features.secrets.api import RESTARTS, SET_SECRET, AskRestarts, PutSecret
 from idunno.features.secrets.core.sealing import KEY_FILE, unseal
 from idunno.features.secrets.service.key_ring import EXCHANGE_KEYS, KeyFile
@@ -79,22 +78,6 @@ def test_first_secrets_at_once_and_without_a_leader_reach_nodes_that_return_or_j
             assert await readable_alone(world, machine) == ["A", "B", "C"]
 
     make(seed, 4, clients=0).world.run(story)
-
-
-def test_nothing_is_stored_before_the_upgrade():
-    cluster = make("old", 1, clients=1, machine_version=7)
-
-    async def story(world):
-        await cluster.begin(jobs=False)
-        client = cluster.clients[0]
-        with pytest.raises(Conflict, match="upgrade"):
-            await set_at(world, world.machines[0], "TOKEN")
-        assert not await client.inside(partial(client.deploy, MODEL, access=Access(ports=(443,))))
-        assert await client.inside(partial(client.deploy, MODEL))
-        stored = msgspec.to_builtins(node_of(world.machines[0]).machine.registry.get(MODEL))
-        assert not stored.keys() & {"access", "denied", "is_writable"}  # a node of 0.4.0 would stop
-
-    cluster.world.run(story)
 
 
 @pytest.mark.parametrize("has_room", [True, False])

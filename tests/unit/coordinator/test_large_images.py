@@ -29,8 +29,7 @@ def stored_layer(world: World, number: int, size: int) -> ModelFile:
 def test_a_version_gets_the_blocks_that_its_command_leaves_out() -> None:
     world = world_with(FOR_ADMINS)
     files = tuple(stored_layer(world, number, IMAGE_BYTES_MAX // 2) for number in range(2))
-    assert logged_files(files, LARGE_IMAGES_SINCE - 1) == files
-    logged = logged_files(files, world.machine.roster.machine_version)
+    logged = logged_files(files)
     world.do(c.Deploy("app", "web", logged, 0, 0, 1000, 0, 0, (), needs=Needs(container="amd64")), ADA)
     assert max(map(len, world.log)) < PAYLOAD_BYTES_MAX < len(msgspec.msgpack.encode(files)) < FILES_BYTES_MAX
     assert machine_from(snapshot_of(world.machine)).registry.get("app").files == files

@@ -120,16 +120,11 @@ async def test_a_user_logs_in_and_is_revoked() -> None:
     assert roster.peer(certificates.fingerprint(answer.certificate_pem)) is None
 
 
-async def test_a_user_rises_by_a_token_for_more_once_all_nodes_can_follow() -> None:
+async def test_a_user_rises_by_a_token_for_more() -> None:
     world = cluster()
     user, admin = await new_token(world, "user"), await new_token(world, "admin")
     first = await world.nodes[N1].ask(api.ENROLL, api.Enroll(user.token, CSR_PEM, "carol"), NOBODY)
-    with pytest.raises(
-        Conflict, match="carol has the role user here, and can get the role admin only after `idunno upgrade`"
-    ):
-        await world.nodes[N1].ask(api.ENROLL, api.Enroll(admin.token, CSR_PEM, "carol"), NOBODY)
-    for node in world.nodes.values():
-        node.driver.machine.roster.machine_version = 5
+    await world.nodes[N1].coordinator.propose(RaiseVersion(11), actor=ADMIN, timeout_s=1)
     risen = await world.nodes[N1].ask(api.ENROLL, api.Enroll(admin.token, CSR_PEM, "carol"), NOBODY)
     assert (risen.role, risen.name) == ("admin", "carol")
     assert risen.certificate_pem != first.certificate_pem
@@ -264,9 +259,7 @@ async def test_without_a_leader_the_reason_comes_before_the_callers_time_is_over
 async def test_a_key_acts_for_a_user_with_that_users_role_and_lets_nobody_in() -> None:
     world = cluster()
     ask = world.nodes[N2].ask
-    with pytest.raises(Conflict, match="run `idunno upgrade`"):
-        await ask(api.HTTP_KEY_NEW, api.NewHttpKey("shop", "r0"), ADMIN)
-    await world.nodes[N1].coordinator.propose(RaiseVersion(5), actor=ADMIN, timeout_s=1)
+    await world.nodes[N1].coordinator.propose(RaiseVersion(11), actor=ADMIN, timeout_s=1)
     made = await ask(api.HTTP_KEY_NEW, api.NewHttpKey("shop", "r1", "reader"), ADMIN)
     second = await ask(api.HTTP_KEY_NEW, api.NewHttpKey("shop", "r2"), ADMIN)
     assert (made.user, made.role, second.role) == ("shop", "reader", "reader")
@@ -281,12 +274,3 @@ async def test_a_key_acts_for_a_user_with_that_users_role_and_lets_nobody_in() -
     ]
     with pytest.raises(InvalidArgument, match="this is a key for HTTP"):
         await world.nodes[N1].ask(api.ENROLL, joining(made.token), NOBODY)
-
-
-@pytest.mark.parametrize("limits", [{"ttl_ms": 1000}, {"allow": ("predict",), "models": ("churn",)}])
-async def test_limited_key_needs_the_upgrade(limits: dict[str, Any]) -> None:
-    world = cluster()
-    await world.nodes[N1].coordinator.propose(RaiseVersion(6), actor=ADMIN, timeout_s=1)
-    with pytest.raises(Conflict, match=r"version 7.*`idunno upgrade`"):
-        await world.nodes[N2].ask(api.LIMITED_KEY_NEW, api.NewHttpKey("shop", "r1", **limits), ADMIN)
-    assert not any(token.user for token in world.nodes[N1].coordinator.machine.roster.tokens())

@@ -8,6 +8,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+import msgspec
+
 from idunno.base.errors import IdunnoError, NoQuorum, NotLeader
 from idunno.base.ids import Index, NodeId, Term
 from idunno.base.latency import timing_of
@@ -118,7 +120,7 @@ class World:
         self.term = 0
         self.nodes: dict[NodeId, Node] = {}
         self.node = Actor(node_id(1), Role.NODE)
-        self.do(genesis(min(3, nodes)), self.node)
+        self.do(msgspec.structs.replace(genesis(min(3, nodes)), machine_version=11), self.node)
         for i in range(4, nodes + 1):
             self.machine.roster._store_node(node_record(i))
         for i in range(1, nodes + 1):

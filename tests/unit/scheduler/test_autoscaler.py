@@ -40,10 +40,6 @@ async def seconds(world: World, count: int, demand: Demand | None = None) -> Non
         await asyncio.sleep(1)
 
 
-def upgraded(world: World) -> None:
-    world.do(c.RaiseVersion(5), ROOT)
-
-
 def holders(world: World, model: str) -> list[int]:
     return sorted(int(worker.node, 16) for worker in world.machine.registry.get(model).workers)
 
@@ -76,7 +72,6 @@ async def test_a_model_whose_requests_wait_gets_more_processes_which_a_new_sched
 
 async def test_rates_and_times_count_requests_also_after_an_election() -> None:
     async with World() as world:
-        upgraded(world)
         world.lead(1)
         await deployed(world)
         await seconds(world, 5, BUSY)
@@ -90,7 +85,6 @@ async def test_rates_and_times_count_requests_also_after_an_election() -> None:
 
 async def test_a_worker_that_keeps_a_model_leaves_tasks_that_do_not_fit_beside_it_to_others_if_there_are_any() -> None:
     async with World() as world:
-        upgraded(world)
         world.lead(1)
         await deployed(world, workers_min=1)
         await deployed(world, "large")

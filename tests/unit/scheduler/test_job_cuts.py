@@ -6,10 +6,9 @@ import random
 
 import pytest
 
-from idunno.coordinator.state_machine.schema import commands as c
 from idunno.scheduler.api.calls import EXPLAIN, OUTPUTS, Explain, JobRequest
 from idunno.scheduler.core.common.messages import PLAN_DONE, Held, PlanDone
-from tests.unit.scheduler.cluster import ROOT, World, node_id
+from tests.unit.scheduler.cluster import World, node_id
 from tests.unit.scheduler.users import deployed, info, planned, submitted
 
 pytestmark = pytest.mark.virtual_time
@@ -17,8 +16,7 @@ pytestmark = pytest.mark.virtual_time
 WORKERS = (2, 3, 4)
 
 
-async def begin(world, queries, query_us, call_us=0, batch=0, version=5):
-    world.do(c.RaiseVersion(version), ROOT)
+async def begin(world, queries, query_us, call_us=0, batch=0):
     world.lead(1)
     await deployed(world)
     await submitted(world, batch=batch)
@@ -86,7 +84,6 @@ async def test_tasks_shrink_if_later_queries_cost_more():
         ({"query_us": 1_000}, 600_000),  # a busy machine
         ({"query_us": 4_000, "call_us": 300_000}, 1_500_000),  # smaller tasks would be mostly calls
         ({"query_us": 1_000, "batch": 250}, 1_000),
-        ({"query_us": 1_000, "version": 4}, 1_000),
     ],
 )
 async def test_otherwise_they_keep_their_size(plan, took_us):

@@ -3,7 +3,6 @@ import pytest
 
 from idunno.base.errors import InvalidArgument
 from idunno.coordinator.state_machine.schema.commands import PlanJob
-from idunno.models import plans
 from idunno.scheduler.core.common.messages import PlanDone
 from idunno.scheduler.handlers.workers import _with_plan
 
@@ -19,10 +18,3 @@ def test_it_is_one_task_that_is_never_repartitioned():
 def test_beyond_the_limit_it_is_refused_with_the_line_that_splits_it():
     with pytest.raises(InvalidArgument, match="batch = true"):
         planned(100_001)
-
-
-@pytest.mark.parametrize("whole", [False, True])
-def test_a_sample_that_passed_on_an_earlier_release_does_not_split_dataframe_code(whole):
-    plan = plans.encode(plans.Plan(plans.Verdict(True, whole)))
-    command = _with_plan(PlanJob("job", 900, 32), PlanDone("node", "job", 900, plan=plan))
-    assert (command.task_queries, plans.decode(command.plan).one_call) == (900 if whole else 32, whole)

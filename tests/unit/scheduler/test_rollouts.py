@@ -33,7 +33,7 @@ from idunno.scheduler.api.calls import (
 from idunno.scheduler.core.common.config import SchedulerConfig
 from idunno.scheduler.core.common.messages import MODEL_FILES, WORKER_REPORT, AskFiles, WorkerReport
 from idunno.scheduler.core.placement import failed_setups
-from tests.unit.scheduler.cluster import ANN, ROOT, World, node_id, until
+from tests.unit.scheduler.cluster import ROOT, World, node_id, until
 from tests.unit.scheduler.users import info, planned, put, submitted
 
 pytestmark = pytest.mark.virtual_time
@@ -210,7 +210,7 @@ async def test_a_job_whose_version_was_replaced_before_the_upgrade_goes_on_with_
         assert (lease.job, lease.model_version) == ("old", 2)
 
 
-async def test_an_undeploy_ends_a_roll_and_a_cluster_that_is_not_upgraded_refuses_a_rollback() -> None:
+async def test_an_undeploy_ends_a_roll() -> None:
     async with World() as world:
         await begin(world)
         new = await deploy(world, "d2")
@@ -219,11 +219,6 @@ async def test_an_undeploy_ends_a_roll_and_a_cluster_that_is_not_upgraded_refuse
             await world.call(GET_MODEL, GetModel("digits", 0.0, new))
         assert held(world, 2) == []
         assert world.machine.references == world.machine.recount()
-    async with World() as world:
-        world.lead(1)
-        await deploy(world, "d1")
-        with pytest.raises(Conflict, match="run `idunno upgrade`"):
-            await world.call(ROLLBACK, RollbackModel("digits", "r"), ANN)
 
 
 async def load(world: World, *, loaded: bool, request: str) -> ModelInfo:

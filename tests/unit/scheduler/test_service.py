@@ -123,7 +123,6 @@ async def test_a_kind_that_this_release_does_not_serve_is_refused_by_the_leader_
     async with World() as world:
         world.lead(1)
         put(world, "models/digits")
-        world.machine.roster.machine_version = 5
         request = DeployModel("digits", "cobol", [FileVersion("m.onnx", "models/digits", 1)], "r")
         with pytest.raises(InvalidArgument, match=r"cannot serve models of kind 'cobol': .*onnx"):
             await world.call(DEPLOY, request)
@@ -547,12 +546,9 @@ async def test_an_input_that_cannot_be_planned_fails_the_job_with_the_reason() -
         assert "at most 1000000" in found.reason
 
 
-@pytest.mark.parametrize(("version", "rules", "note"), [(4, "", ""), (5, "2:abc", "by place")])
-async def test_a_plan_names_its_rules_of_reading_from_machine_version_5_on(version: int, rules: str, note: str) -> None:
-    """Releases of version 4 could not read such an entry of the log."""
-
+async def test_a_plan_names_its_rules_of_reading() -> None:
+    rules, note = "2:abc", "by place"
     async with World() as world:
-        world.do(c.RaiseVersion(version), ROOT)
         world.lead(1)
         await deployed(world)
         await submitted(world)
@@ -561,7 +557,6 @@ async def test_a_plan_names_its_rules_of_reading_from_machine_version_5_on(versi
         await world.at_leader(PLAN_DONE, PlanDone(node_id(2), "j1", 100, "2:abc", "by place"), 2)
         record = world.machine.ledger.job("j1")
         assert (record.rules, record.note) == (rules, note)
-        assert (b"rules" in msgspec.msgpack.encode(record)) is (version == 5)
         assert (await info(world)).note == note
         [lease] = (await world.poll(3)).leases
         assert lease.rules == rules

@@ -33,7 +33,6 @@ WEIGHT_MAX: Final = 1_000_000
 LATENCY_MAX_US: Final = 300_000_000
 CACHE_MAX_S: Final = 30 * 86_400
 MODES: Final = ("split", "join", "choose", *ensembles.MODES)
-ENSEMBLES_SINCE: Final = 7
 INPUT_TYPES: Final = ("bytes", "integers", "floats", "doubles", "strings")
 _is_weight: Final = re.compile(r"[0-9]{1,9}(\.[0-9]{1,24})?(e-[0-9]{2})?").fullmatch
 
@@ -181,12 +180,6 @@ def _models(record: ApplicationRecord) -> Iterable[str]:
 
 def _pinned_versions(record: ApplicationRecord) -> Iterable[tuple[str, int]]:
     return dict.fromkeys((variant.model, variant.version) for variant in variants(record) if variant.version)
-
-
-def check_modes(record: ApplicationRecord, machine_version: int) -> None:
-    """Raises Conflict while older nodes may run, which would take an ensemble for a split."""
-    if machine_version < ENSEMBLES_SINCE and any(stage.mode in ensembles.MODES for stage in record.stages):
-        raise Conflict(f"state machine version {machine_version} has no vote or mean: run `idunno upgrade`")
 
 
 def check_application(record: ApplicationRecord) -> None:

@@ -61,10 +61,10 @@ def check_range(what: str, value: int, low: int, high: int) -> None:
         raise InvalidArgument(f"{what} is {value}: it must be {low} to {high}")
 
 
-def logged_files(files: tuple[ModelFile, ...], machine_version: int) -> tuple[ModelFile, ...]:
+def logged_files(files: tuple[ModelFile, ...]) -> tuple[ModelFile, ...]:
     """For the command. The block ids of a large image exceed a log entry, so they are left to the
     namespace, where only the deployer can have stored a private file."""
-    if machine_version < LARGE_IMAGES_SINCE or sum(len(file.blocks) for file in files) <= LOGGED_BLOCKS_MAX:
+    if sum(len(file.blocks) for file in files) <= LOGGED_BLOCKS_MAX:
         return files
     return tuple(replace(file, blocks=()) if is_private(file.name) else file for file in files)
 

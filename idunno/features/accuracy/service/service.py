@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from idunno.base.errors import IdunnoError, Incompatible, InvalidArgument, NotFound, PermissionDenied
+from idunno.base.errors import IdunnoError, InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import APPLICATION_PREFIX, Index
 from idunno.base.tasks import Tasks, is_set_within
 from idunno.base.times import iso_time
@@ -122,10 +122,6 @@ class AccuracyService:
             await self._store.delete(tracking_name(model))
             return Empty()
         machine, owner = self._node.machine, self._store.application_owner(model)
-        if machine.roster.machine_version < (needed := 7 if owner else 6):
-            raise Incompatible(
-                f"tracking needs state machine version {needed}: upgrade all nodes, then run `idunno upgrade`"
-            )
         sheets.check(tracking)
         oldest = min((record.version for record in machine.registry.versions(model)), default=0)
         epoch = f"{self._node.rng.getrandbits(48):012x}"
@@ -144,11 +140,7 @@ class AccuracyService:
         return Empty()
 
     async def _accuracy(self, call: Call[api.GetAccuracy]) -> Accuracy:
-        report = replace(await self.report(await self._check(call)), model=call.request.model)
-        if call.request.all_days:
-            return report
-        days, online = ([day for day in some if day.rows] for some in (report.days, report.online))
-        return replace(report, days=days, online=online)
+        return replace(await self.report(await self._check(call)), model=call.request.model)
 
     async def _metrics(self, call: Call[Empty]) -> Metrics:
         machine = self._node.machine
@@ -191,8 +183,6 @@ class AccuracyService:
 
     async def _score(self, call: Call[api.Score]) -> Scored:
         (model, state), request, machine = await self._tracked(call), call.request, self._node.machine
-        # Older nodes would fail on a day that has only such rows.
-        unanswered = request.unanswered if machine.roster.machine_version >= 7 else {}
         if request.job:
             job = machine.ledger.find(request.job)
             if job is None or model != (APPLICATION_PREFIX + job.application.name if job.application else job.model):
@@ -206,10 +196,12 @@ class AccuracyService:
             return Scored(expired=True)
         is_open = sheets.time_of(sheet) > self._closed_ms(state, source)
         if is_open:
-            count = sum(map(len, request.errors.values())) + sum(map(len, unanswered.values()))
+            count = sum(map(len, request.errors.values())) + sum(map(len, request.unanswered.values()))
             await self._record(call, model, "feedback", f"{count} label{'s' * (count != 1)}")
         return Scored(
-            expired=not (is_open and await self._store.score(model, state, source, sheet, request.errors, unanswered))
+            expired=not (
+                is_open and await self._store.score(model, state, source, sheet, request.errors, request.unanswered)
+            )
         )
 
     # -- expiry ------------------------------------------------------------------------------------

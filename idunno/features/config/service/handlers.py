@@ -22,7 +22,6 @@ from idunno.features.config.service.processes import following_settings
 from idunno.features.discarded.service.survey import Survey
 from idunno.features.secrets.api import Restarts
 from idunno.features.secrets.service.handlers import SecretService
-from idunno.models.hosted.config import version_needed
 from idunno.models.hosted.variables import checked_variables
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.calls import ByModel
@@ -52,7 +51,6 @@ class ConfigService:
 
     async def _set(self, call: Call[api.ChangeConfig]) -> api.ConfigChanged:
         machine, change = await self._node.cluster.read(left_s(call)), call.request
-        machine.roster.require_version(*version_needed(change.given, change.unset))
         command = SetConfig(change.model, change.given, change.unset, cedes=change.cedes)
         permissions.check(command, call.actor, machine)  # before anything is decrypted
         trust.check_user(machine, call.actor.name)

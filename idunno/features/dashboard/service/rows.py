@@ -123,7 +123,7 @@ class Rows:
                 loaded[model].append(name)
             for model, part in reported.traffic.items():
                 traffic[model].append(part)
-            for model, part in (reported.minute or reported.traffic).items():  # 0.4.0 reports no minute
+            for model, part in reported.minute.items():
                 minutes[model].append(part)
             for model, usage in reported.usage.items():
                 memory[model] += usage.memory_bytes

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.errors import IdunnoError, Incompatible
+from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
 from idunno.features.dashboard.core.traffic import STEPS_OWED, Traffic
 from idunno.node.system.context import NodeContext
@@ -56,8 +56,6 @@ class StepReports:
             return {}
         try:
             reports = await self._node.peers.to(leader).call(STEP_OF_ALL, Step(step), timeout_s=SHARED_S)
-        except Incompatible:  # a leader of release 0.5.0
-            return await self._ask(step, nodes)
         except IdunnoError as error:
             log.info("traffic of the other nodes not fetched", extra={"error": str(error)})
             return {}

@@ -47,11 +47,10 @@ class Vitals(msgspec.Struct, frozen=True, kw_only=True):
     tasks: list[TaskRow]
     requests: list[RequestRow]
     newest: int  # the number of the newest request
-    # Release 0.4.0 does not report the rest.
     minute: dict[str, Traffic] = {}  # by model
     usage: dict[str, ModelUsage] = {}
     fine: dict[int, Traffic] = {}
-    sleep: dict[str, SleepState] = {}  # by model; only a scheduler of 0.8.0 or later reports it
+    sleep: dict[str, SleepState] = {}  # by model; only the scheduler reports it
 
 
 VITALS: Final = Method("node.vitals", AskVitals, Vitals, Role.NODE)

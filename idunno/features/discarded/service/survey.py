@@ -15,7 +15,6 @@ from idunno.coordinator.state_machine.config_changes import is_anothers
 from idunno.coordinator.state_machine.machine_state import MachineState
 from idunno.coordinator.state_machine.schema.configs import Takeover
 from idunno.coordinator.state_machine.schema.records import has_one_process
-from idunno.models.hosted.volumes import TAKEOVER_SINCE
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.calls import ByModel
 from idunno.wire.calls import Actor, Method, Role
@@ -82,14 +81,12 @@ class Survey:
         the reason why its files cannot be taken over."""
         roster, serving = self.machine.roster, self.machine.registry.get(self.model)
         if silent := [roster.name(one.node) for one in serving.workers if one.node not in self.inventories]:
-            raise Conflict(f"its worker {some_of(silent)} does not respond, or is of an earlier release")
+            raise Conflict(f"its worker {some_of(silent)} does not respond")
         running, kept = self.running, [(node, one) for node, one in self.sets if not one.is_gone] + self.ending
         if len(running) > 1 or not has_one_process(serving):
             raise Conflict("it may have several processes, each with its own files")
         if not (running or kept):
             return None
-        if roster.machine_version < TAKEOVER_SINCE:
-            raise Conflict("the cluster needs `idunno upgrade` for that")
         node, record = (running or kept)[-1]
         volume = self.machine.volumes.find(self.model)
         if volume is not None and volume.holder not in (None, node):

@@ -5,8 +5,6 @@ from __future__ import annotations
 import ssl
 from typing import Final
 
-import msgspec
-
 from idunno.base.errors import Conflict, InvalidArgument
 from idunno.coordinator.state_machine.schema.domains import (
     GIVEN,
@@ -23,7 +21,7 @@ from idunno.features.domain.service.listeners import ListenerSurvey
 from idunno.features.secrets.core.sealing import seal
 from idunno.features.secrets.service.key_ring import KeyRing
 from idunno.gateway.http.tls import memory_context
-from idunno.models.hosted.domain import DOMAIN_SINCE, Domain
+from idunno.models.hosted.domain import Domain
 from idunno.node.directory.config import parse_address
 from idunno.node.system.bind_host import is_loopback
 from idunno.node.system.context import NodeContext
@@ -80,7 +78,7 @@ class DomainService:
         )
 
     async def _try(self, call: Call[api.Trial]) -> api.TrialBegun:
-        await self._check_version(call)
+        await self._node.cluster.read(left_s(call))
         settings.check(call.request.domain)
         command = TryDomain(call.request.domain, call.request.end)
         await self._node.cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
@@ -91,7 +89,7 @@ class DomainService:
         return api.TrialBegun(warnings)
 
     async def _set(self, call: Call[api.Activation]) -> api.Activated:
-        await self._check_version(call)
+        await self._node.cluster.read(left_s(call))
         table, request = self._node.machine.domain, call.request
         before = table.active, table.certificates.get(GIVEN)
         command = await self._with_certificate(request, left_s(call)) if request.chain else SetDomain(request.domain)
@@ -99,10 +97,6 @@ class DomainService:
         if (old := before[0]) is not None:
             await self._listeners.of_all(old)  # when the command ends, no node serves it any more
         return api.Activated(changed=before != (command.domain, command.certificate))
-
-    async def _check_version[Q: msgspec.Struct](self, call: Call[Q]) -> None:
-        """An older node would stop at the log entry. Raises Conflict."""
-        (await self._node.cluster.read(left_s(call))).roster.require_version(DOMAIN_SINCE, "a domain")
 
     async def _with_certificate(self, request: api.Activation, timeout_s: float) -> SetDomain:
         """Raises InvalidArgument."""

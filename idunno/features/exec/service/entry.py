@@ -5,10 +5,9 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from idunno.base.errors import Incompatible, NotReady
+from idunno.base.errors import NotReady
 from idunno.base.ids import NodeId
 from idunno.base.tasks import abandon
-from idunno.base.text import some_of
 from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.schema.records import ModelRecord
 from idunno.features.exec.api import EXEC, ExecRequest, ExecResult
@@ -61,16 +60,13 @@ class ExecEntry:
 
     async def _choose(self, version: ModelRecord) -> NodeId | None:
         """The first worker that has a container, or else the first that can start one."""
-        machine, model = self._node.machine, version.model
         alive = {member.node for member in self._node.members() if member.is_alive}
         ready_first = sorted(version.workers, key=lambda one: one.state != "ready")
         workers = [one.node for one in ready_first if one.node in alive]
-        states, errors = await self._node.call_all(workers, OWN_STATE, ByModel(model), timeout_s=ASK_S)
-        if states:
-            return max((node for node in workers if node in states), key=lambda node: states[node].has_container)
-        if older := [machine.roster.name(node) for node, error in errors.items() if isinstance(error, Incompatible)]:
-            raise Incompatible(f"{model} runs on {some_of(older)}, of an earlier release: see `idunno docs upgrade`")
-        return None
+        states, _ = await self._node.call_all(workers, OWN_STATE, ByModel(version.model), timeout_s=ASK_S)
+        return max(
+            (node for node in workers if node in states), key=lambda node: states[node].has_container, default=None
+        )
 
 
 async def _pass_input(call: Call[ExecRequest], stream: Stream[Attempt]) -> None:

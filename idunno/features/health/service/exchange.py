@@ -13,7 +13,6 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.errors import Incompatible
 from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks, until_beat_s
 from idunno.base.text import some_of
@@ -131,10 +130,7 @@ class HealthExchange:
     async def _ask(self, node: NodeId, boot: int) -> Report:
         has_list = self.is_complete and not self._has_news and (node, boot) in self._reports
         request = AskReport(None if has_list else self._listed)
-        try:
-            return await self._node.peers.to(node).call(REPORT, request, timeout_s=TIMEOUT_S)
-        except Incompatible:  # a node before 0.5.0
-            return Report()
+        return await self._node.peers.to(node).call(REPORT, request, timeout_s=TIMEOUT_S)
 
     async def _report(self, call: Call[AskReport]) -> Report:
         self._store(self._listed if call.request.problems is None else call.request.problems)

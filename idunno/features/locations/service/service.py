@@ -26,7 +26,6 @@ from idunno.sdfs.client.file_client import FileClient
 from idunno.wire.calls import Actor, Call, Empty, Peer, Role, left_s
 from idunno.wire.loopback import LocalCaller
 
-MACHINE_VERSION: Final = 7
 RECORDS_S: Final = 3.0
 WRITE_FOLDERS_MAX: Final = 32
 """Of one location. A check writes into each from every node."""
@@ -99,7 +98,6 @@ class LocationService:
         if len(location.write) > WRITE_FOLDERS_MAX:
             raise InvalidArgument(f"a location has at most {WRITE_FOLDERS_MAX} writable folders: name their parent")
         roster = (await self._node.cluster.read(left_s(call))).roster
-        roster.require_version(MACHINE_VERSION, "a location")
         grants = tuple(grant_to(user, roster) for user in location.users)
         record = LocationRecord(location.url, location.write, grants, call.actor.name)
         check = await self._try(record)

@@ -22,7 +22,7 @@ from idunno.features.audit.service import record_change
 from idunno.features.datasets.service import DatasetService
 from idunno.features.schedules import api
 from idunno.features.schedules.api import AddSchedule, ByName, RunSchedule, ScheduleInfo, ScheduleList, ScheduleSpec
-from idunno.features.schedules.core.cron import next_due_ms, respelled
+from idunno.features.schedules.core.cron import next_due_ms
 from idunno.features.schedules.service import views
 from idunno.features.schedules.service.launcher import Launcher
 from idunno.features.schedules.service.records import Schedule, ScheduleRecords, Settings
@@ -107,8 +107,6 @@ class ScheduleService:
         async with self._adding:
             while True:
                 await self._node.cluster.read(left_s(call))
-                if respelled(spec.cron) != spec.cron:  # a leader of 0.4.0 would pause the schedule
-                    self._node.machine.roster.require_version(8, f"the cron line {spec.cron!r}")
                 if await self._records.find(spec.name) is not None:
                     return await self._change(call, spec.name, "change", partial(self._changed, spec, call.actor))
                 if await self._put(await self._new(spec, call.actor), "add", call):
@@ -164,7 +162,6 @@ class ScheduleService:
 
     async def _run(self, call: Call[RunSchedule]) -> Empty:
         job = check_label("job", call.request.job)
-        # Looked up here too, because a leader of an earlier release does not know the call.
         found = await self._find(call.request.name, call)
         name, owner = found.name, found.settings.owner
 

@@ -92,9 +92,8 @@ class SecretService:
     # -- for clients -------------------------------------------------------------------------------
 
     async def _user[Q: msgspec.Struct](self, call: Call[Q]) -> str:
-        """The caller, once this node is up to date. Raises Conflict, PermissionDenied."""
+        """The caller, once this node is up to date. Raises PermissionDenied."""
         machine = await self._node.cluster.read(left_s(call))
-        machine.roster.require_version(api.SINCE, "a secret")
         trust.check_user(machine, call.actor.name)
         return call.actor.name
 

@@ -21,13 +21,13 @@ from idunno.coordinator.state_machine.schema.volumes import (
     VolumeRecord,
 )
 from idunno.coordinator.state_machine.volume_changes import check_restore, kept_copy
-from idunno.coordinator.state_machine.volume_replacements import rollback_version
+from idunno.coordinator.state_machine.volume_replacements import check_replacement, rollback_version
 from idunno.features.volumes import api
 from idunno.features.volumes.core.views import copy_info, state_of, volume_info
 from idunno.features.volumes.service.moves import RESPONSE_S, VolumeMoves, end_of
 from idunno.features.volumes.service.path_changes import path_change
 from idunno.features.volumes.service.replacements import VolumeReplacements
-from idunno.models.hosted.volumes import HISTORY_SINCE, LEASE_S, VOLUMES_SINCE
+from idunno.models.hosted.volumes import LEASE_S
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.calls import ByModel
 from idunno.scheduler.core.common.paging import page
@@ -136,11 +136,11 @@ class VolumeService:
             raise Conflict(
                 f"{volume.holder_name} holds the volume of {model}, and may have newer files than any copy: to replace "
                 f"them, choose a copy in `idunno volume show {model}`, and run `idunno volume restore {model} --copy N` "
-                "(0.7.0 or later; in Python, with overwrite=True)"
+                "(in Python, with overwrite=True)"
             )
         copy = kept_copy(volume, request.copy)
         if not self._replacements.is_retry(call):
-            self._replacements.check(volume)
+            check_replacement(self._machine, volume)
         with_rollback = request.rollback and bool(rollback_version(self._machine, model, copy))
         if not request.dry_run:
             await self._replacements.run(call, ReplaceFiles(model, volume.id, volume.epoch, copy.number, with_rollback))
@@ -177,8 +177,6 @@ class VolumeService:
         self._lost_s = {key: self._lost_s.get(key, _now_s()) for key in lost}
 
     async def _delete(self, call: Call[api.Delete]) -> Empty:
-        machine = await self._node.cluster.read(left_s(call))
-        machine.roster.require_version(VOLUMES_SINCE, "a volume")
         command = DeleteVolume(call.request.model)
         await self._node.cluster.propose(
             command, actor=call.actor, request=call.request.request, timeout_s=left_s(call)
@@ -186,8 +184,7 @@ class VolumeService:
         return Empty()
 
     async def _delete_copy(self, call: Call[api.DeleteCopy]) -> Empty:
-        machine, request = await self._node.cluster.read(left_s(call)), call.request
-        machine.roster.require_version(HISTORY_SINCE, "deleting one copy")
+        request = call.request
         command = DeleteCopy(request.model, request.copy)
         await self._node.cluster.propose(command, actor=call.actor, request=request.request, timeout_s=left_s(call))
         return Empty()

@@ -12,7 +12,6 @@ from idunno.coordinator.state_machine.state.registry_state import reason_of
 from idunno.coordinator.state_machine.volume_replacements import check_replacement, check_uploader
 from idunno.features.volumes import api
 from idunno.features.volumes.service.moves import VolumeMoves, end_of, pause
-from idunno.models.hosted.volumes import HISTORY_SINCE
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.calls import ByModel
 from idunno.wire.calls import Call, Caller, Empty, Role, left_s
@@ -35,14 +34,9 @@ class VolumeReplacements:
         request = call.request
         return self._machine.recent.has(REPEATED_AS[ReplaceFiles], request.model, call.actor.name, request.request)
 
-    def check(self, volume: VolumeRecord) -> None:
-        """Raises Conflict."""
-        self._machine.roster.require_version(HISTORY_SINCE, "replacing the files of a running app")
-        check_replacement(self._machine, volume)
-
     async def check_upload(self, call: Call[Any], volume: VolumeRecord) -> None:
         """Raises Conflict, PermissionDenied."""
-        self.check(volume)
+        check_replacement(self._machine, volume)
         check_uploader(self._machine, volume.model, call.actor)
         if not call.actor.may(Role.ADMIN):
             await self.holder(volume).call(api.HOLDER_CONFINED, Empty(), timeout_s=left_s(call))

@@ -39,7 +39,7 @@ class Lease(msgspec.Struct, frozen=True):
     poison: list[int] = msgspec.field(default=[], name="deadly")
     options: bytes = b""  # models/options.py
     plan: bytes = b""  # models/plans.py
-    may_plan: bool = False  # the cluster can store the `plan` and `whole_rows` of a PlanDone
+    may_plan: bool = False  # a worker of 0.8.0 needs it to be true
     is_dataset: bool = False  # the worker finds all else in the ledger
     pipeline: Pipeline | None = None  # None: the task only calls `model`
 

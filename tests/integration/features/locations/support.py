@@ -71,10 +71,10 @@ class Nodes:
 
 
 @asynccontextmanager
-async def running(folder, size=1, version=7):
+async def running(folder, size=1):
     offload = ThreadOffload(2, "disk")
     async with World(size) as world:
-        world.apply(RaiseVersion(version), ADMIN)
+        world.apply(RaiseVersion(11), ADMIN)
         nodes = Nodes(world, folder, offload)
         try:
             yield nodes

@@ -94,12 +94,6 @@ async def test_many_ranges_read_a_block_once(tmp_path):
         assert steps.count("block.read begins") == 1
 
 
-async def test_locations_need_an_upgrade(tmp_path, url):
-    async with running(tmp_path, version=6) as nodes:
-        with pytest.raises(Conflict, match="idunno upgrade"):
-            await nodes.add(url)
-
-
 async def test_each_call_has_the_present_rights(tmp_path, url):
     async with running(tmp_path) as nodes:
         with pytest.raises(PermissionDenied):

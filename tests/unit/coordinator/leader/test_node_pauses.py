@@ -81,13 +81,13 @@ def test_the_first_releases_never_see_the_field() -> None:
     assert b"pause" not in msgspec.msgpack.encode(world.machine.roster.node(N2))
 
 
-def cluster(version: int = STATE_MACHINE_VERSION) -> FakeCluster:
+def cluster() -> FakeCluster:
     made = FakeCluster()
     made.begin([N1, N2, N3])
     for there in made.nodes.values():
         NodePauses(there.coordinator, there)
     made.lead(N1)
-    entry = c.Entry(c.FORMAT, made.now_ms, ADMIN.name, "admin", "", c.RaiseVersion(version))
+    entry = c.Entry(c.FORMAT, made.now_ms, ADMIN.name, "admin", "", c.RaiseVersion(STATE_MACHINE_VERSION))
     made.commit(c.encode_entry(entry), N1)
     return made
 
@@ -113,5 +113,3 @@ async def test_what_cannot_be_is_refused_with_what_to_do() -> None:
     for until_ms in (world.now_ms, -5, 1 << 62):
         with pytest.raises(InvalidArgument, match="the cluster's time is 1970"):
             await world.nodes[N1].ask(api.NODE_PAUSE, api.PauseNode("n2", "r1", until_ms=until_ms), ADMIN)
-    with pytest.raises(Conflict, match="run `idunno upgrade`"):
-        await cluster(4).nodes[N1].ask(api.NODE_PAUSE, api.PauseNode("n2", "r1"), ADMIN)

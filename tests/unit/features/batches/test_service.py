@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from idunno.base.errors import Conflict, Corrupt, NotFound, Unavailable
+from idunno.base.errors import Corrupt, NotFound, Unavailable
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.state.block_checks import small_block
 from idunno.features.batches.api import ById, Listing, NewBatch, Summary, Upload
@@ -109,11 +109,6 @@ class Node:
 @pytest.fixture
 def node():
     return Node(World.newest())
-
-
-async def test_a_cluster_with_nodes_of_an_earlier_release_refuses():
-    with pytest.raises(Conflict, match="idunno upgrade"):
-        await Node(World()).upload()
 
 
 async def test_an_upload_lasts_as_long_as_it_says_and_an_unfinished_one_a_day(node):

@@ -7,12 +7,12 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from idunno.base.errors import Incompatible, NotFound, Unavailable
+from idunno.base.errors import NotFound, Unavailable
 from idunno.features.dashboard.core.traffic import STEP_S, Traffic
 from idunno.features.dashboard.service.history import MINUTE_S, History
 from idunno.features.dashboard.service.metrics import of_cluster, of_models
 from idunno.features.dashboard.service.snapshots import Snapshots
-from idunno.features.dashboard.service.step_reports import SHARED_S, StepReports
+from idunno.features.dashboard.service.step_reports import SHARED_S, Reports, StepReports
 from idunno.gateway.inference.core.stats import BOUNDS_S, Counts, RequestStats
 from idunno.gateway.protocols.common import metrics
 from idunno.node.services.status_report import members, status
@@ -25,7 +25,7 @@ from tests.support.status import record, seen
 
 
 class Others:
-    """A hundred nodes, of which the last is of an earlier release. Also the disk and the server."""
+    """A hundred nodes, of which the last has no traffic. Also the disk and the server."""
 
     def __init__(self):
         self.facts = seen(*(record(at) for at in range(1, 101)))
@@ -38,14 +38,15 @@ class Others:
             if method.name == "cluster.status":
                 return status(self.facts)
             if method.name == "cluster.traffic":
-                raise Incompatible("the leader is of an earlier release")
+                return Reports({one.id: self._traffic(one.id) for one in self.members})
             if method.name == "node.vitals":
                 raise Unavailable("it is busy")
-            if node == self.members[-1].id:
-                return Traffic()
-            return Traffic(STEP_S, 1, 0, (599,))
+            return self._traffic(node)
 
         return SimpleNamespace(call=call)
+
+    def _traffic(self, node):
+        return Traffic() if node == self.members[-1].id else Traffic(STEP_S, 1, 0, (599,))
 
     def register(self, method, handler):
         pass
@@ -89,7 +90,7 @@ async def test_the_leader_of_a_large_cluster_asks_each_node_once_for_all():
 
 
 @pytest.mark.virtual_time
-async def test_the_history_asks_each_node_once_a_step_and_outlives_a_restart():
+async def test_the_history_asks_the_leader_once_a_step_and_outlives_a_restart():
     others = Others()
     history = others.history()
     running = asyncio.create_task(history.run())
@@ -97,7 +98,7 @@ async def test_the_history_asks_each_node_once_a_step_and_outlives_a_restart():
         others.stats.add(1, 0.0005, 0.0)
         await asyncio.sleep(1)
     running.cancel()
-    assert others.calls == ["cluster.traffic", *["node.traffic"] * 99] * 2
+    assert others.calls == ["cluster.traffic"] * 2
     now_s, again = others.now_s(), others.history()
     running = asyncio.create_task(again.run())
     await asyncio.sleep(1)

@@ -146,8 +146,6 @@ def test_version_10_takes_nothing_over():
     record = of_serving(world)
     assert has_deployment(world.machine, record)
     assert refused(world, replace(change(volumes=("a",)), takeover=Takeover(N1, "set"))) is Conflict
-    with pytest.raises(Conflict):
-        Survey(world.machine, "m", {N1: Inventory([record])}).takeover(ALICE)
 
 
 def test_the_node_with_the_files_is_the_first_holder_and_only_it_takes_them(team_world):

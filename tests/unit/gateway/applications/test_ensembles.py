@@ -8,9 +8,8 @@ import numpy as np
 import pytest
 
 import idunno
-from idunno.base.errors import Conflict, InvalidArgument, ModelFailed
+from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.client.serving.stage_notation import read_stage, stage_text
-from idunno.coordinator.state_machine.schema.applications import check_modes
 from idunno.formats.ensembles import Member
 from idunno.formats.stages import combine
 from idunno.formats.values import as_list
@@ -107,11 +106,9 @@ def test_members_that_do_not_fit_are_named(mode, row, classes, error):
 
 
 @pytest.mark.parametrize("text", ["vote:a,b@2,c", "mean:a=0.3333333333333333,b=2,c=0,d=1e-07/label"])
-def test_a_stage_is_stored_exactly_and_only_after_the_upgrade(text):
+def test_a_stage_is_stored_exactly(text):
     record = record_of(Application("app", [read_stage(text)]))
     assert stage_text(application_of(record).stages[0]) == text
-    with pytest.raises(Conflict, match="idunno upgrade"):
-        check_modes(record, 6)
 
 
 @pytest.mark.parametrize("text", ["a=-1,b", "a=nan,b", "a=0,b=0", "a,a", "a,b=shadow", "a,", "a"])

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from idunno.base.errors import InvalidArgument
 from idunno.jobs.datasets import manifest as manifests
 from idunno.jobs.datasets.guard import Guard
 from idunno.jobs.datasets.inputs import Inputs
@@ -26,11 +25,11 @@ LAST = Manifest(
 OUTPUT = {GROUP.name: Entry(GROUP.name, 9, "1")}
 
 
-def planned(last, files, output=OUTPUT, *, can_copy=True, **options):
+def planned(last, files, output=OUTPUT, **options):
     spec = DatasetSpec(
         model="m", input="sdfs:in/", output="sdfs:out/", format="csv", **{"keep_history": True} | options
     )
-    inputs, earlier = Inputs("sdfs:in/", "csv", files, {"": {}}), Earlier(output, can_copy=can_copy)
+    inputs, earlier = Inputs("sdfs:in/", "csv", files, {"": {}}), Earlier(output)
     last = replace(rolled_back(last, spec, output), options={"input_format": "csv"})
     plan = Planner(spec, inputs, last, earlier, RunCapacity(1)).plan({})
     Guard(spec, inputs, last, "new").check_losses(plan.manifest, earlier)
@@ -54,11 +53,6 @@ def test_an_unfinished_copy_is_made_again(outcomes):
 def test_a_retry_whose_receipt_was_lost_is_not_taken_for_an_altered_part():
     interrupted = ended(planned(LAST, FILES, retry_errors=True), {})
     assert not planned(interrupted, FILES, {GROUP.name: Entry(GROUP.name, 9, "2")}).splits
-
-
-def test_history_is_not_scored_again_while_old_nodes_cannot_copy_it():
-    with pytest.raises(InvalidArgument, match="idunno upgrade"):
-        planned(LAST, FILES, can_copy=False, retry_errors=True)
 
 
 def test_the_record_of_a_file_that_fails_every_night_does_not_grow():

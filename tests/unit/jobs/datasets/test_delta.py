@@ -9,7 +9,6 @@ import pytest
 from idunno.base.errors import InvalidArgument, Unavailable
 from idunno.ipc.control import OpenLog
 from idunno.jobs.datasets import delta
-from idunno.jobs.datasets.spec import DatasetSpec, option_of_version_8
 from idunno.runner.datasets.delta.log import open_log
 
 
@@ -17,10 +16,6 @@ def test_missing_extra_is_named(monkeypatch):
     monkeypatch.setitem(sys.modules, "deltalake", None)
     with pytest.raises(Unavailable, match=r"idunno\[delta\]"):
         open_log(OpenLog())
-
-
-def test_format_waits_for_the_upgrade():
-    assert option_of_version_8(DatasetSpec(model="m", input="sdfs:a/", output="sdfs:b/", format="delta"))
 
 
 @pytest.mark.parametrize("path", ["../a", "k=1/../../a", "s3://lake/t/../a", "abfss://lake/a", "dbfs:/a", "a\n"])

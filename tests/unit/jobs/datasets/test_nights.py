@@ -88,7 +88,7 @@ class Lake:
         )
         last, earlier = (
             rolled_back(self.last or draft, spec, self.output, self.table),
-            Earlier(self.output, can_copy=True),
+            Earlier(self.output),
         )
         planner = Planner(spec, inputs, manifests.continuing(draft, last), earlier, RunCapacity(1))
         plan = planner.plan({file.name: Layout([1] * 4, [1] * 4) for file in planner.to_divide})

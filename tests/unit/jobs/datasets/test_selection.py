@@ -7,7 +7,7 @@ from idunno.client.serving.documents import pack_documents
 from idunno.formats.commit_markers import dead_parts
 from idunno.jobs.datasets.inputs import Listing, select_inputs
 from idunno.jobs.datasets.selection import Selection
-from idunno.jobs.datasets.spec import DatasetSpec, option_of_version_8
+from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.jobs.store import Entry
 from tests.support.tables import TEXT
 
@@ -87,8 +87,3 @@ def test_commit_markers():
     assert dead_parts("in/", names, markers) == {"p-tid-2-lost", "p-tid-3-open", "old"}
     with pytest.raises(InvalidArgument):
         dead_parts("in/", names, {"_committed_2": b'{"added": ['})
-
-
-def test_only_new_options_wait_for_the_upgrade():
-    assert not option_of_version_8(spec(keep_all=True, delete=False, schema={"a": "bool"}))
-    assert option_of_version_8(spec(keep_history=True)) == "--keep-history"

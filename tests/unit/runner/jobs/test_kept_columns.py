@@ -18,9 +18,8 @@ def united(fixed, own, format="parquet", **options):
     return schema_of(found.kept).types[0], found.converts
 
 
-def test_nothing_is_widened_beside_nodes_that_cannot_convert_parts():
-    assert united(pa.int32(), pa.int64()) == (pa.int32(), False)
-    assert united(pa.int32(), pa.int64(), can_widen=True) == (pa.int64(), True)
+def test_a_wider_type_converts_the_earlier_parts():
+    assert united(pa.int32(), pa.int64()) == (pa.int64(), True)
 
 
 @pytest.mark.parametrize(
@@ -32,9 +31,9 @@ def test_nothing_is_widened_beside_nodes_that_cannot_convert_parts():
     ],
 )
 def test_parts_that_readers_can_unite_are_not_converted(fixed, own, format):
-    assert united(fixed, own, format, can_widen=True) == (own, False)
+    assert united(fixed, own, format) == (own, False)
 
 
 def test_a_field_that_an_earlier_release_fixed_as_not_null_may_get_nulls():
     required, optional = (pa.struct([pa.field("a", pa.int8(), nullable)]) for nullable in (False, True))
-    assert united(required, optional, can_widen=True) == (optional, True)
+    assert united(required, optional) == (optional, True)

@@ -63,8 +63,8 @@ def test_a_plan_from_the_surveyed_bytes_is_that_of_the_whole_file(serve, tmp_pat
     ranges = runner.handle(Survey(sparse.path, kind, "2")).ranges
     assert 0 < sum(end - start for start, end in ranges) < len(content) / (4 if is_code else 20)
     sparse.fetch(ranges)
-    counted = runner.handle(Count(sparse.path, kind, "2", may_plan=True))
-    assert counted == other.handle(Count(str(whole), kind, "2", may_plan=True))
+    counted = runner.handle(Count(sparse.path, kind, "2"))
+    assert counted == other.handle(Count(str(whole), kind, "2"))
 
     rows = 123_456, 125_000
     sparse.fetch(plans.decode(counted.plan).index.ranges(*rows))

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from idunno.base.errors import Conflict, NotFound, NotReady, PermissionDenied
+from idunno.base.errors import NotFound, NotReady, PermissionDenied
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, ModelFile
 from idunno.coordinator.state_machine.schema.team_commands import Share, Transfer
@@ -127,13 +127,6 @@ async def test_an_interrupted_upload_is_reused_and_collected() -> None:
         for name in (LAYER, SECOND):
             world.apply(c.RemoveOrphan(name, 1), SYSTEM)
         assert block_id(CONTENT) not in world.machine.references
-
-
-async def test_a_cluster_that_cannot_keep_files_private_refuses_before_the_upload() -> None:
-    async with World(1) as world:
-        world.apply(c.RaiseVersion(8), ADMIN)
-        with pytest.raises(Conflict, match="idunno upgrade"):
-            await reuse(world, LAYER)
 
 
 async def test_a_layer_whose_blocks_are_lost_is_not_reused() -> None:
