@@ -164,12 +164,8 @@ class Proofs:
         self._calls.skip(host.key)  # unless a call follows
         if host.state == "ready" and host.processes.idle:
             process = host.processes.idle[-1]
-            process.is_taken = True
-            try:
-                with self._loader.holding(host.key):
-                    await self._calls.call(record, process.runner, host.timed_signature)
-            finally:
-                host.processes.give_back(process)
+            with host.processes.taken(process), self._loader.holding(host.key):
+                await self._calls.call(record, process.runner, host.timed_signature)
         return True
 
     def _is_uncalled(self, key: Key) -> bool:

@@ -47,7 +47,7 @@ class TrialHost(ModelHost):
         await self.setup.install()
         failure = self._loader.failures.get(self.key)
         has_effects = bool(self.restarts.settings.ports or self.restarts.settings.links)
-        needs_cause = has_effects or bool(self.sleep_after_s)  # it is loaded only after a failure here
+        needs_cause = has_effects or bool(self.version.sleep_after_s)  # it is loaded only after a failure here
         is_proved = self._loader.is_proved(self.key) and not must_load
         if self.assignment.has_one_process or is_proved or (needs_cause and not was_worker):
             return
@@ -55,7 +55,7 @@ class TrialHost(ModelHost):
             if was_worker and failure is not None:
                 raise NotReady(failure.error)
             raise Exhausted("the memory for models is in use: see `idunno assignments`")
-        self.signature = await self.setup.signature_file.read()
+        self.version.signature = await self.version.signature_file.read()
         async with self.setup.private(process):
             if was_worker:
                 self._loader.record_need(self.key, process.runner.memory_bytes)

@@ -27,8 +27,9 @@ from idunno.sdfs.client.file_client import Uploaded
 from idunno.sdfs.client.upload import Source
 from idunno.sdfs.core.api import FileInfo, PutResponse
 from idunno.worker.core.process_spec import NO_SETTINGS
+from idunno.worker.hosting.restarts import Restarts, SettingsSource
 from idunno.worker.hosting.starter import ProcessStarter
-from idunno.worker.hosting.volume_access import VolumeAccess
+from idunno.worker.hosting.version import HeldVersion
 from idunno.worker.processes.life_cycle import Process, ProcessTable
 from idunno.worker.processes.reasons import CHECK_DONE
 from idunno.worker.processes.standby import Standby
@@ -232,13 +233,13 @@ def assigned_models(agent):
 
 
 def lone_starter(assignment, runners, cores, folder):
-    """A ProcessStarter whose host has only what a load reads."""
-    host = SimpleNamespace(assignment=assignment, key=(assignment.model, assignment.version), folder=str(folder))
-    host.is_single, host.signature = False, None
-    host.processes = ProcessTable(host.key, Mock())
-    host.threads = ProcessThreads(host.processes, cores)
-    host.setup = SimpleNamespace(signature_file=SimpleNamespace(completed=lambda signature: signature))
-    return host, ProcessStarter(host, runners, VolumeAccess(), Standby())
+    """A ProcessStarter without a host, and the threads and processes that it works on."""
+    processes = ProcessTable((assignment.model, assignment.version), Mock())
+    version, threads = HeldVersion(assignment, processes, Mock(), Mock()), ProcessThreads(processes, cores)
+    version.signature_file = SimpleNamespace(completed=lambda signature: signature)
+    restarts = Restarts(assignment, SettingsSource(), processes, Mock())
+    starter = ProcessStarter(version, threads, restarts, runners, Standby(), lambda _: str(folder))
+    return SimpleNamespace(processes=processes, threads=threads), starter
 
 
 async def load_and_end(host, starter):

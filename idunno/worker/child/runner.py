@@ -7,7 +7,7 @@ Rule 1: the process is sandboxed (sandbox/host/). Callers name files by their ow
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
 from typing import TYPE_CHECKING
 
@@ -59,6 +59,7 @@ from idunno.worker.child.exchange import IMPORT, LOAD, TASK, Exchange
 from idunno.worker.child.process import ChildProcess
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels, allocated_bytes
 from idunno.worker.hosting.own_folder import OwnFolder
+from idunno.worker.processes.reasons import Reason
 from idunno.worker.processes.runner import CpuTimes, NextTurn, ProcessRole
 from idunno.worker.processes.shared_files import SharedFiles
 from idunno.worker.stopping.stated_times import load_timeout_s
@@ -79,6 +80,7 @@ class ChildRunner:
     ) -> None:
         self.task_threads = 0
         self.on_exit: Callable[[bool], None] = lambda had_requests: None
+        self.retire: Callable[[Reason], Awaitable[None]] = lambda reason: self.close()  # until it has a record
         self._sandbox, self._channels, self._gpu = sandbox, channels or ProcessChannels(), gpu
         self._process = ChildProcess(sandbox, channel, self._channels, self._report_exit)
         self._exchange, self._files = Exchange(self._process), SharedFiles(sandbox)

@@ -105,7 +105,7 @@ def plan(
         has_state = harm >= Harm.STATE_THAT_SLEEPS
         if missing <= (expected if has_state else 0):
             break
-        if one.lingering or one.count("serving") > max(1, one.tasks):
+        if one.draining_without_deadline or one.count("serving") > max(1, one.tasks):
             return _unload(rivals, victims) or Step(spare=(key,))
         if has_state and missing - expected <= soon:
             return _unload(rivals, victims) or WAIT
@@ -138,7 +138,7 @@ def _may_go(one: Model, *, is_replaced: bool) -> bool:
     """A replaced version that waits for its restart can give up that memory."""
     if one.is_starting:
         return is_replaced and not one.started and not one.waiting
-    return bool(one.processes or one.lingering)
+    return bool(one.processes or one.draining_without_deadline)
 
 
 def _harm(one: Model, now_ms: int, *, is_replaced: bool) -> Harm:

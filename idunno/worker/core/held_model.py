@@ -22,6 +22,7 @@ class ProcessRecord(Protocol):
     state: ProcessState
     expected_bytes: int
     measured_bytes: int
+    is_sleep_pending: bool
 
     @property
     def is_idle(self) -> bool: ...
@@ -30,7 +31,7 @@ class ProcessRecord(Protocol):
     def has_long_work(self) -> bool: ...
 
     @property
-    def is_lingering(self) -> bool: ...
+    def is_draining_without_deadline(self) -> bool: ...
 
     @property
     def is_leaving(self) -> bool: ...
@@ -46,7 +47,6 @@ class Model(msgspec.Struct):
     gpu_need: int = 0  # bytes on its device; 0: it runs on the CPU
     gpu: Gpu | None = None  # on which they were reserved last
     draining: bool = False  # it is unloaded as soon as its running tasks are done
-    is_dozing: bool = False  # whether it sleeps is being decided
     tasks: int = 0  # tasks that use it now
     waiting: int = 0  # tasks and requests that wait for it to load
     task_ms: int = -ONLINE_MS  # when a task last needed it
@@ -91,9 +91,9 @@ class Model(msgspec.Struct):
         return self.processes > 0 and (self.waiting > 0 or not self.is_loaded)
 
     @property
-    def lingering(self) -> int:
-        """The processes that an economy has stopped, and that still finish long work."""
-        return sum(one.is_lingering for one in self.records)
+    def draining_without_deadline(self) -> int:
+        """How many processes have an optional stop, and still finish long work."""
+        return sum(one.is_draining_without_deadline for one in self.records)
 
     @property
     def has_long_work(self) -> bool:

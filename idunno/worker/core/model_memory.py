@@ -109,7 +109,7 @@ class ModelMemory:
         model = self.models[key]
         model.used_ms = model.task_ms = now_ms
         self.on_asked(key, now_ms)
-        if not model.is_loaded or model.draining or model.is_dozing:
+        if not model.is_loaded or model.draining or any(one.is_sleep_pending for one in model.records):
             return False
         model.tasks += 1
         return True

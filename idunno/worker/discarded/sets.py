@@ -30,6 +30,7 @@ from idunno.worker.discarded import folders
 from idunno.worker.discarded.folders import SetFolder
 from idunno.worker.discarded.records import Room, SetRecord, excess, forgotten, guardian_of, has_deployment
 from idunno.worker.hosting.own_folder import OwnFolder
+from idunno.worker.processes import reasons
 from idunno.worker.processes.runner import Runner
 from idunno.worker.storage.stored_files import on_disk
 
@@ -189,7 +190,7 @@ class DiscardedSets:
         there are none. Raises NotReady."""
         if (process := self.processes.get(name)) is not None:
             if process.runner is not None:  # it still runs if a deploy has overtaken its restart
-                await process.runner.close()
+                await process.runner.retire(reasons.VOLUME)
             if not await is_set_within(process.is_inspected, TAKEOVER_S):
                 raise NotReady("the files that its volume takes over are not inspected yet: see the node's log")
         record = self.records.get(name)

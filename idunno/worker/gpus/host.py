@@ -92,12 +92,8 @@ class GpuHost(ModelHost):
         super().on_stopping(process, reason)
         if process.has_served and process.slot in self._replicas:
             self._replicas[process.slot].start_after_ms = self._loader.now_ms() + int(
-                backoff_s(self.recovery.crashes) * 1000
+                backoff_s(self.version.crashes) * 1000
             )
-
-    @property
-    def is_setting_up(self) -> bool:
-        return True  # a rollout waits for each replica
 
     # -- slots -------------------------------------------------------------------------------------
 
@@ -133,7 +129,7 @@ class GpuHost(ModelHost):
         elif process is None:
             del self._replicas[number]
         elif process.state == "serving":
-            replica.task = self._tasks.begin(self.replacer.retire(process, reasons.CARDS), "end a replica")
+            replica.task = self._tasks.begin(self.loads.end_after_task(process, reasons.CARDS), "end a replica")
 
     async def _start_in(self, replica: _Replica) -> None:
         try:
@@ -148,7 +144,7 @@ class GpuHost(ModelHost):
             replica.error = one_line(without_lines(str(error)), characters_max=ERROR_CHARS_MAX)
             replica.start_after_ms = self._loader.now_ms() + int(BACKOFF_MAX_S * 1000)
 
-    async def claim_cards(self, process: Process) -> Cards:
+    async def _claim_cards(self, process: Process) -> Cards:
         replica = self._replicas.get(process.slot) if process.slot is not None else self._vacant()
         if replica is None or not replica.is_assigned:
             raise NotReady(f"model {self.key[0]} has no GPU reserved here for another process")
@@ -175,7 +171,7 @@ class GpuHost(ModelHost):
             if replica.is_assigned:
                 await super()._replace(old, reason)
             else:
-                await self.replacer.retire(old, reasons.CARDS)
+                await self.loads.end_after_task(old, reasons.CARDS)
         finally:
             replica.wants_restart = False
 

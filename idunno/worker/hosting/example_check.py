@@ -58,8 +58,8 @@ class ExampleCheck:
 
 
 def _waiting(signature: Signature | None) -> ExampleAnswer:
-    """The answer to a step without rows. It has the signature as JSON too, if there is room: an
-    older node that passes it on drops the fields that it does not know, such as warnings."""
+    """The answer to a step without rows. It has the signature as JSON too, if there is room: a
+    node of 0.8.0 that passes it on drops the fields that it does not know, such as `python`."""
     copy = b"" if signature is None else encode(signature)
     fits = 2 * len(copy) <= STEP_BYTES_MAX
     return ExampleAnswer(signature=signature, outputs=copy if fits else b"", request_bytes_max=REQUEST_BYTES_MAX)

@@ -58,7 +58,7 @@ class Keeper:
             if (host := self._hosts.get(key)) is not None and host.is_serving:
                 self._scale(host, memory.models[key])
         for key in self._loader.to_restore():
-            if (host := self._hosts.get(key)) is not None and host.is_asleep:
+            if (host := self._hosts.get(key)) is not None and host.version.is_asleep:
                 host.restore()
         self._sleep.check()
 
@@ -72,5 +72,5 @@ class Keeper:
 
     def _has_too_many(self, host: ModelHost, model: Model) -> bool:
         if host.has_one_process:  # its settings may have changed
-            return model.processes + model.lingering > 1
+            return model.processes + model.draining_without_deadline > 1
         return model.processes > max(1, model.kept) and self._loader.now_ms() >= model.task_ms + SPARE_MS

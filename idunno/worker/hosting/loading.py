@@ -1,26 +1,41 @@
 """Takes a process from its reservation to the end of its load, once it has all that it needs: its
-files, memory, GPUs, volume and settings. hosting/starter.py spawns it."""
+files, memory, GPUs, volume and settings. starter.py spawns it. It also ends a process whose
+volume or memory the next one needs."""
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
 
 from idunno.base.errors import IdunnoError
+from idunno.models.hosted.devices import Cards, DeviceUse
+from idunno.models.hosted.stopping import WORK_S
+from idunno.worker.hosting.loads import ModelLoader
+from idunno.worker.hosting.restarts import Restarts
+from idunno.worker.hosting.starter import ProcessStarter
+from idunno.worker.hosting.version import HeldVersion
 from idunno.worker.processes import reasons
 from idunno.worker.processes.life_cycle import Process
 from idunno.worker.processes.reasons import Reason
-
-if TYPE_CHECKING:
-    from idunno.worker.hosting.host import ModelHost
-    from idunno.worker.hosting.loads import ModelLoader
+from idunno.worker.processes.runner import Runner
 
 
 class ProcessLoads:
-    """The loads of one host's processes."""
+    """The loads of one version's processes."""
 
-    def __init__(self, host: ModelHost, loader: ModelLoader) -> None:
-        self._host, self._key, self._processes, self._loader = host, host.key, host.processes, loader
+    def __init__(
+        self,
+        version: HeldVersion,
+        loader: ModelLoader,
+        starter: ProcessStarter,
+        restarts: Restarts,
+        claim_cards: Callable[[Process], Awaitable[Cards]],
+    ) -> None:
+        self._version, self._key, self._processes, self._loader = version, version.key, version.processes, loader
+        self._starter, self._restarts, self._claim_cards = starter, restarts, claim_cards
+        self.device: DeviceUse | None = None  # what the last load on a GPU found
         self.last_ms = 0  # how long the last load of a first process took
         self._began_ms = 0
 
@@ -33,7 +48,7 @@ class ProcessLoads:
     async def load(self, process: Process, *, is_private: bool = False, replaces: Process | None = None) -> None:
         """Load the model into a process whose memory is reserved. If this raises, that is gone."""
         try:
-            await self._host.files.pin()
+            await self._version.files.pin()
             await self._loader.admit(self._key, process)
             self._processes.start(process)
             self._began_ms = self._loader.now_ms()
@@ -53,7 +68,7 @@ class ProcessLoads:
         except IdunnoError:
             await self._processes.end([process], reasons.LOAD_FAILED)
             raise
-        self._loader.record_load(self._key, self._host.starter.load_ms)
+        self._loader.record_load(self._key, self._starter.load_ms)
 
     async def load_extra(self, process: Process, *, replaces: Process | None = None, is_taken: bool = False) -> Process:
         """As `load`, while the model is ready. Returns what serves now, which may be the standby.
@@ -62,10 +77,11 @@ class ProcessLoads:
             process = standby
         else:
             await self.load(process, replaces=replaces)
-        if self._host.state != "ready" or process.state == "stopping":
+        if self._version.state != "ready" or process.state == "stopping":
             await self._processes.end([process], reasons.NOT_STARTED)
-            raise self._host.not_ready()
-        process.is_taken = is_taken
+            raise self._version.not_ready()
+        if is_taken:
+            self._processes.take(process)
         self._processes.serve(process)
         return process
 
@@ -73,26 +89,38 @@ class ProcessLoads:
         if self._loader.standby.key != self._key or not self._processes.serving:
             return None
         try:
-            return await self._host.starter.activate_standby(reservation)
+            return await self._starter.activate_standby(reservation)
         except BaseException:
             self._processes.retire(reservation, reasons.NOT_STARTED)
             raise
 
     async def _load_into(self, process: Process, *, is_private: bool, replaces: Process | None) -> None:
-        host = self._host
-        cards = await host.claim_cards(process)
-        turn = host.restarts.volumes.turn(self._key, host.replacer.give_up_volume, may_wait=not host.is_serving)
+        cards = await self._claim_cards(process)
+        turn = self._restarts.volumes.turn(self._key, self._give_up_volume, may_wait=not self._version.is_serving)
         async with turn, self._loader.gpu_for_load(self._key) as gpu:
-            load = partial(host.starter.load, process, gpu, cards, is_private=is_private, replaces=replaces)
-            await host.restarts.load(process, load, may_fall_back=replaces is None)
-        if host.starter.device is not None:
-            host.device = self._loader.memory.record_gpu_use(self._key, host.starter.device)
+            load = partial(self._starter.load, process, gpu, cards, is_private=is_private, replaces=replaces)
+            await self._restarts.load(process, load, may_fall_back=replaces is None)
+        if self._starter.device is not None:
+            self.device = self._loader.memory.record_gpu_use(self._key, self._starter.device)
+
+    async def _give_up_volume(self, runner: Runner) -> None:
+        if (process := self._processes.find(runner)) is not None:
+            await self.end_after_task(process, reasons.VOLUME)
+
+    async def end_after_task(self, old: Process, reason: Reason) -> None:
+        """Returns when the process is gone. If it was the last one, recovery.py starts another as
+        soon as the volume allows."""
+        has_volume = self._restarts.volumes.is_needed(self._key)  # else nothing waits for its task
+        with suppress(TimeoutError):  # its task is then given back
+            async with asyncio.timeout(WORK_S if has_volume else None):
+                await self._processes.take_after_task(old, self._loader.wait_for_change)
+        await self._processes.end([old], reason)
 
     async def replace_in_place(self, old: Process, reason: Reason, *, is_taken: bool = False) -> Process:
         """Stop a process that the caller has taken, and then load another into its memory."""
-        if self._host.state != "ready":
+        if self._version.state != "ready":
             self._processes.retire(old, reason)
-            raise self._host.not_ready()
+            raise self._version.not_ready()
         new = self._loader.reserve_again(self._key)
         new.slot = old.slot
         try:

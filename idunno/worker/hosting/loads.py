@@ -11,7 +11,7 @@ from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, contextmanager, nullcontext
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from idunno.base.errors import ModelFailed, NotReady
 from idunno.base.tasks import begin, end, is_set_within
@@ -24,15 +24,13 @@ from idunno.worker.core.eviction import Step
 from idunno.worker.core.held_model import Model
 from idunno.worker.core.idle_models import IdleModels, Spare, is_quick
 from idunno.worker.core.model_memory import Key, ModelMemory
+from idunno.worker.hosting.version import HeldVersion
 from idunno.worker.processes import reasons
 from idunno.worker.processes.ends import ProcessEnds
 from idunno.worker.processes.life_cycle import Process
 from idunno.worker.processes.reasons import Reason
 from idunno.worker.processes.standby import Standby
 from idunno.worker.storage.quick_loads import QuickLoads
-
-if TYPE_CHECKING:
-    from idunno.worker.hosting.host import ModelHost
 
 ROOM_S: Final = 30.0
 """Timeout for getting memory: three times as long as a model with tasks may stay loaded."""
@@ -64,6 +62,13 @@ class Content(NamedTuple):
     is_pinned: bool = False  # as in Model
 
 
+class Eviction(NamedTuple):
+    """How the loader takes memory back from a version. Each returns whether it has freed any."""
+
+    shed_process: Callable[[Reason], bool]
+    unload: Callable[[Reason], bool]
+
+
 class ModelUsage(NamedTuple):
     """What all versions of a model use on this node."""
 
@@ -80,8 +85,8 @@ class SetupFailure(NamedTuple):
     lacks_python: bool = False
 
 
-def _end_switch(host: ModelHost, model: Model) -> None:
-    if not host.latest.replaces:
+def _end_switch(version: HeldVersion, model: Model) -> None:
+    if not version.latest.replaces:
         model.replaces = None
 
 
@@ -102,7 +107,8 @@ class ModelLoader:
         """Called with the findings of a failed set-up, before the scheduler learns of it."""
         self._proved_spares: set[Spare] = set()
         self._free_at_ms, self._free = -FREE_AGE_MAX_MS, 0  # the last result of `available` for a poll
-        self._hosts: dict[Key, ModelHost] = {}
+        self._versions: dict[Key, HeldVersion] = {}
+        self._evictions: dict[Key, Eviction] = {}
         self._last_task_ms = -QUIET_MS  # when a task last began or stopped using a model
         self._shrink_task: asyncio.Task[None] | None = None
         self._load_lock = asyncio.Lock()  # held by the model that is loaded next
@@ -114,28 +120,28 @@ class ModelLoader:
     def now_ms(self) -> int:
         return int(asyncio.get_running_loop().time() * 1000)
 
-    async def register(self, key: Key, host: ModelHost, content: Content) -> None:
+    async def register(self, version: HeldVersion, content: Content, eviction: Eviction) -> None:
         """The worker may load the model from now on."""
-        while key in self._hosts:  # it was reassigned, and its old processes are still exiting
+        while (key := version.key) in self._versions:  # it was reassigned, and its old processes are still exiting
             await self.wait_for_change()
         self.collect_request_times(key[0])  # for the new version to inherit
-        self._hosts[key], self._contents[key] = host, content
-        records = host.processes.records
+        self._versions[key], self._contents[key], self._evictions[key] = version, content, eviction
+        records = version.processes.records
         self.memory.hold(key, content.file_bytes, records, on_gpu=content.on_gpu, is_pinned=content.is_pinned)
-        self.on_assignment(host)
+        self.on_assignment(version)
         self._recall(key)
 
-    def on_assignment(self, host: ModelHost) -> None:
+    def on_assignment(self, version: HeldVersion) -> None:
         """Follow what may change while the worker holds a version."""
-        if self._hosts.get(key := host.key) is not host:
+        if self._versions.get(key := version.key) is not version:
             return
-        model, replaced = self.memory.models[key], host.latest.replaces
-        model.is_single, model.is_assigned = host.is_single, host.is_assigned
+        model, replaced = self.memory.models[key], version.latest.replaces
+        model.is_single, model.is_assigned = version.is_single, version.is_assigned
         if replaced:
             self.memory.set_replaces(key, (key[0], replaced))
         elif model.replaces is not None:
-            asyncio.get_running_loop().call_later(WITHDRAWAL_S, _end_switch, host, model)
-        if model.may_sleep != (may_sleep := bool(host.sleep_after_s)):
+            asyncio.get_running_loop().call_later(WITHDRAWAL_S, _end_switch, version, model)
+        if model.may_sleep != (may_sleep := bool(version.sleep_after_s)):
             model.may_sleep = may_sleep
             self.idle.set_spare(key, None)  # only its own setting ends it, and it keeps no spare process
             self._recall(key)
@@ -170,13 +176,13 @@ class ModelLoader:
         """The usage of each model that has a process, or has lost one."""
         sizes = Counter[str]()
         for key in self.memory.resident:
-            sizes[key[0]] += sum(one.memory_bytes + one.command_bytes for one in self._hosts[key].processes.runners)
+            sizes[key[0]] += sum(one.memory_bytes + one.command_bytes for one in self._versions[key].processes.runners)
         return {model: ModelUsage(sizes[model], self.restarts[model]) for model in (*sizes, *self.restarts)}
 
-    def unregister(self, key: Key, host: ModelHost) -> None:
+    def unregister(self, version: HeldVersion) -> None:
         """The worker does not hold the model any more, and its processes have ended."""
-        if self._hosts.get(key) is host:
-            del self._hosts[key], self._contents[key]
+        if self._versions.get(key := version.key) is version:
+            del self._versions[key], self._contents[key], self._evictions[key]
             self._replaced.discard(key)
             self.idle.set_spare(key, None)
             self.idle_changed.set()
@@ -231,9 +237,9 @@ class ModelLoader:
         """See Poll.loaded."""
         size_of = self.memory.size_of_next
         return [
-            LoadedModel(*key, size_of(key), one.load_ms, host.cost.query_us, not one.is_loaded, one.started)
+            LoadedModel(*key, size_of(key), one.load_ms, version.cost.query_us, not one.is_loaded, one.started)
             for key, one in self.memory.take_report()
-            if (host := self._hosts[key]).is_assigned
+            if (version := self._versions[key]).is_assigned
         ]
 
     def room(self) -> int:
@@ -254,8 +260,8 @@ class ModelLoader:
         orphans = (key for key in self._replaced if not self.memory.successors(key))
         return sorted(key for key in orphans if not self.memory.models[key].may_sleep)
 
-    def displaced_by(self, host: ModelHost) -> list[Key]:
-        return self.memory.models[host.key].displaced if self._hosts.get(host.key) is host else []
+    def displaced_by(self, version: HeldVersion) -> list[Key]:
+        return self.memory.models[version.key].displaced if self._versions.get(version.key) is version else []
 
     def notify(self) -> None:
         """Wake all waiters."""
@@ -286,7 +292,7 @@ class ModelLoader:
     def _add_process(self, key: Key, size: int, *, is_successor: bool = False) -> Process:
         is_growth = size > self.memory.models[key].need  # else it would outlast an estimate that is too high
         process = Process(expected_bytes=size if is_growth else 0, is_successor=is_successor)
-        return self._hosts[key].processes.add(process)
+        return self._versions[key].processes.add(process)
 
     async def _reserve_in_time(self, key: Key) -> Process | None:
         self.collect_request_times()
@@ -344,14 +350,14 @@ class ModelLoader:
         """Online requests bypass the agent, so their times are collected only when needed. `model`:
         only for its versions."""
         for key in self.memory.versions.get(model, ()) if model else self.memory.resident:
-            if at_ms := self._hosts[key].processes.last_request_ms():
+            if at_ms := self._versions[key].processes.last_request_ms():
                 self.memory.on_request_served(key, at_ms)
                 self.memory.on_asked(key, at_ms)
 
     def record_need(self, key: Key, size: int) -> None:
         """Record the bytes of one of the model's processes, after a load or a task."""
         self.memory.record_need(key, size)
-        self._hosts[key].processes.measure()
+        self._versions[key].processes.measure()
         self._shrink_if_needed(has_grown=False)
 
     def check_sizes(self) -> None:
@@ -373,7 +379,7 @@ class ModelLoader:
     def _measure(self) -> None:
         self._measured_at_ms = self.now_ms()
         for key in self.memory.resident:
-            self._hosts[key].processes.measure()
+            self._versions[key].processes.measure()
 
     def _refresh(self) -> None:
         """Bring up to date what a choice of victims depends on."""
@@ -382,7 +388,7 @@ class ModelLoader:
             self._measure()
         for key, model in self.memory.resident.items():
             if model.count("stopping"):  # what it has just freed must not count twice
-                self._hosts[key].processes.measure()
+                self._versions[key].processes.measure()
 
     async def _shrink(self) -> None:
         async with self._load_lock:
@@ -406,7 +412,7 @@ class ModelLoader:
                     draining = step.drain
                     self.notify()
                 reason = reasons.GROWTH if key is None else reasons.memory_for(*key)
-                stopped = [self._hosts[other].shed_process(reason) for other in step.spare]
+                stopped = [self._evictions[other].shed_process(reason) for other in step.spare]
                 stopped += [self._evict(other, key, reason) for other in step.unload]
                 if not any(stopped):
                     if key is None and not draining:  # loads must not wait; the next check goes on
@@ -420,8 +426,8 @@ class ModelLoader:
     def _evict(self, victim: Key, key: Key | None, reason: Reason) -> bool:
         """Unload a model, and note whose deploy has to announce that."""
         successors = self.memory.successors(victim, key)
-        is_replaced, host = self.memory.is_replaced(victim, key), self._hosts[victim]
-        if not (host.unload(reasons.REPLACED if is_replaced else reason) or host.recovery.give_way()):
+        is_replaced = self.memory.is_replaced(victim, key)
+        if not self._evictions[victim].unload(reasons.REPLACED if is_replaced else reason):
             return False
         if successors:
             self._replaced.add(victim)

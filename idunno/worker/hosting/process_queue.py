@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Final
 
 from idunno.base.errors import IdunnoError, NotReady
 from idunno.base.tasks import Tasks
 from idunno.models.signature import Signature
 from idunno.models.timeouts import LOAD_S
+from idunno.worker.hosting.loading import ProcessLoads
 from idunno.worker.hosting.loads import ModelLoader
+from idunno.worker.hosting.version import HeldVersion
 from idunno.worker.processes import reasons
 from idunno.worker.processes.life_cycle import Process
 from idunno.worker.processes.runner import Runner
-from idunno.worker.processes.threads import MEASURE_MS
-
-if TYPE_CHECKING:
-    from idunno.worker.hosting.host import ModelHost
+from idunno.worker.processes.threads import MEASURE_MS, ProcessThreads
 
 log = logging.getLogger("idunno.worker")
 
@@ -31,8 +31,16 @@ decides on batching itself."""
 class ProcessQueue:
     """The part of a host that tasks call. Each of them keeps the model `awake`."""
 
-    def __init__(self, host: ModelHost, loader: ModelLoader) -> None:
-        self._host, self._key, self._processes, self._loader = host, host.key, host.processes, loader
+    def __init__(
+        self,
+        version: HeldVersion,
+        loader: ModelLoader,
+        loads: ProcessLoads,
+        threads: ProcessThreads,
+        processes_max: Callable[[], int],
+    ) -> None:
+        self._version, self._key, self._processes, self._loader = version, version.key, version.processes, loader
+        self._loads, self._threads, self._processes_max = loads, threads, processes_max
         self._turns: deque[object] = deque()
         self._tasks = Tasks()
         self._retry_at_ms = self._measured_at_ms = 0
@@ -44,7 +52,7 @@ class ProcessQueue:
         has_just_failed = any(one.reason is reasons.LOAD_FAILED for one in self._processes.records)
         if not is_due or has_just_failed or self._loader.memory.models[self._key].draining:
             return False
-        return self._processes.count < self._host.processes_max
+        return self._processes.count < self._processes_max()
 
     async def acquire(self) -> Runner:
         """A process with the model loaded. The caller must `release` it. Raises NotReady when there
@@ -65,11 +73,11 @@ class ProcessQueue:
 
     def release(self, runner: Runner, *, done: bool) -> None:
         """`done`: the task completed. Otherwise a process that is gone counts as a crash."""
-        self._host.used_ms = now_ms = self._loader.now_ms()
+        self._version.used_ms = now_ms = self._loader.now_ms()
         if (process := self._processes.find(runner)) is None:
             return
         if done:
-            self._host.on_work_done()
+            self._version.crashes = 0
             if not runner.alive:
                 self._processes.retire(process, reasons.TASK)
             elif now_ms >= self._measured_at_ms + MEASURE_MS:
@@ -84,35 +92,22 @@ class ProcessQueue:
         if old is None or old.state == "stopping":  # whoever has stopped it starts the next one
             raise NotReady(f"the process of model {self._key[0]} was stopped here")
         self._loader.restarts[self._key[0]] += 1
-        return (await self._host.loads.replace_in_place(old, reasons.TASK, is_taken=True)).runner
+        return (await self._loads.replace_in_place(old, reasons.TASK, is_taken=True)).runner
 
     async def store_batching(self, signature: Signature, runner: Runner) -> bool:
         """Store the signature with a task's batching decision, and return whether its outputs are
         valid. If another worker decided differently first, `runner` switches to that signature, and
         the task must run again."""
-        host, file = self._host, self._host.setup.signature_file
-        if host.signature is None or not host.signature.batching.is_decided:  # else a concurrent task was faster
-            host.signature = await file.write(signature)
-        stored, found = host.signature.batching, signature.batching
+        version, file = self._version, self._version.signature_file
+        if version.signature is None or not version.signature.batching.is_decided:  # else a concurrent task was faster
+            version.signature = await file.write(signature)
+        stored, found = version.signature.batching, signature.batching
         agreed = (stored.is_decided, stored.is_batched) == (found.is_decided, found.is_batched)
-        agreed = agreed and host.signature.outputs == signature.outputs
+        agreed = agreed and version.signature.outputs == signature.outputs
         if (process := self._processes.find(runner)) is not None:
             process.signature = file.completed(signature)
             await self._settle(process)
         return agreed
-
-    async def withdraw(self, process: Process) -> bool:
-        """Take this process once its task has ended, before any other task does. False: it no
-        longer serves."""
-        process.is_withdrawn = True
-        try:
-            while process.state != "stopping" and not process.is_idle:
-                await self._loader.wait_for_change()
-        finally:
-            process.is_withdrawn = False
-        if is_idle := process.is_idle:
-            process.is_taken = True
-        return is_idle
 
     async def grow(self) -> None:
         """Start one more process, if it fits the cores and the free memory."""
@@ -120,28 +115,17 @@ class ProcessQueue:
             return
         try:
             with self._loader.holding(self._key):  # the model stays loaded, even if its tasks end first
-                await self._host.loads.load_extra(process)
+                await self._loads.load_extra(process)
         except IdunnoError as error:
             log.warning("extra model process not started", extra={"model": self._key[0], "error": str(error)})
             self._retry_at_ms = self._loader.now_ms() + RETRY_MS
-
-    def prepare_standby(self) -> None:
-        """Start a standby beside the load of the first process, if a core and memory are free."""
-
-        async def first_load() -> None:
-            while not self._is_ready:  # a failure or a lack of memory ends the standby
-                await self._loader.wait_for_change()
-
-        starter = self._host.starter
-        if starter.may_have_standby and self._loader.has_room_for(self._key) and not self._loader.is_busy():
-            starter.begin_standby(first_load)
 
     async def close(self) -> None:
         await self._tasks.end()
 
     @property
     def _is_ready(self) -> bool:
-        return self._host.state == "ready"
+        return self._version.state == "ready"
 
     async def _take(self) -> Process:
         """An idle process. Raises NotReady if the model is no longer ready.
@@ -156,12 +140,13 @@ class ProcessQueue:
                 free = [one for one in self._processes.idle if not one.is_withdrawn]
                 if free and self._turns[0] is turn:
                     process = max(free, key=lambda one: one.idle_order)
-                    process.is_taken, process.runner.task_threads = True, self._host.threads.for_task(process)
+                    process.runner.task_threads = self._threads.for_task(process)
+                    self._processes.take(process)
                     return process
                 if self._turns[-1] is turn and self.may_grow:  # one waiter asks for all
                     self._tasks.begin(self._grow_if_needed(), f"grow model {self._key[0]}")
                 await self._loader.wait_for_change()  # a task or a load ends
-            raise self._host.not_ready()
+            raise self._version.not_ready()
         finally:
             self._turns.remove(turn)
             if self._turns:
@@ -174,16 +159,16 @@ class ProcessQueue:
 
     async def _settle(self, process: Process) -> None:
         """Give the process the model's signature, if it uses another."""
-        if (signature := self._host.signature) is not None and process.signature != signature:
+        if (signature := self._version.signature) is not None and process.signature != signature:
             await process.runner.settle(signature, timeout_s=LOAD_S)
             process.signature = signature
 
     async def _refresh_signature(self) -> None:
         """Check whether another worker has decided on batching meanwhile."""
-        host = self._host
-        if host.signature is None or host.signature.batching.is_decided:
+        version = self._version
+        if version.signature is None or version.signature.batching.is_decided:
             return
         try:
-            host.signature = await host.setup.signature_file.read(REFRESH_S) or host.signature
+            version.signature = await version.signature_file.read(REFRESH_S) or version.signature
         except IdunnoError as error:  # this task's rows can decide it too
             log.info("signature not read", extra={"model": self._key[0], "error": str(error)})

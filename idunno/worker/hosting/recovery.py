@@ -10,18 +10,19 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Final
 
 from idunno.base.errors import Exhausted, IdunnoError, LoadFailed, NotReady
 from idunno.scheduler.state.printed_lines import without_lines
+from idunno.worker.hosting.loading import ProcessLoads
 from idunno.worker.hosting.loads import ModelLoader
+from idunno.worker.hosting.restarts import Restarts
+from idunno.worker.hosting.version import Event, HeldVersion
 from idunno.worker.hosting.volume_access import VolumeBusy
 from idunno.worker.processes import reasons
 from idunno.worker.processes.life_cycle import Process
 from idunno.worker.processes.reasons import Reason
-
-if TYPE_CHECKING:
-    from idunno.worker.hosting.host import ModelHost
 
 log = logging.getLogger("idunno.worker")
 
@@ -35,11 +36,18 @@ def backoff_s(failures: int) -> float:
 
 
 class Recovery:
-    """The wakes and restarts of one host."""
+    """The wakes and restarts of one version. `let_go` releases its files and its volume."""
 
-    def __init__(self, host: ModelHost, loader: ModelLoader) -> None:
-        self._host, self._key, self._processes, self._loader = host, host.key, host.processes, loader
-        self.crashes = 0  # consecutive ones, with no completed task or request in between
+    def __init__(
+        self,
+        version: HeldVersion,
+        loader: ModelLoader,
+        loads: ProcessLoads,
+        restarts: Restarts,
+        let_go: Callable[[], None],
+    ) -> None:
+        self._version, self._key, self._processes, self._loader = version, version.key, version.processes, loader
+        self._loads, self._restarts, self._let_go = loads, restarts, let_go
         self._memory_failures = 0  # consecutive loads that found no memory
         self._successor: Process | None = None  # has the memory of a lost process, for the restart
         self._is_needed = asyncio.Event()
@@ -49,28 +57,28 @@ class Recovery:
         while True:
             await self._is_needed.wait()
             self._is_needed.clear()
-            if self._host.state == "waiting for memory":
+            if self._version.state == "waiting for memory":
                 await asyncio.sleep(backoff_s(self._memory_failures))
-                self._host.step("retry")
+                self._version.step("retry")
             else:
                 await self._restart()
 
     def on_stopping(self, reason: Reason) -> None:
         """If that was the last process, a restart follows, for which its memory stays reserved."""
         if reason.cause == reasons.CRASH_CAUSE:
-            self.crashes += 1
+            self._version.crashes += 1
             self._loader.restarts[self._key[0]] += 1
-        needs_process = self._host.state in ("ready", "waking", "restarting")
+        needs_process = self._version.state in ("ready", "waking", "restarting")
         if self._processes.count or not needs_process or reason is reasons.NOT_NEEDED:
             return
         if reason is not reasons.VOLUME:  # which may be away for long
             self._successor = self._loader.reserve_again(self._key)
-        if self._host.state == "ready":
+        if self._version.state == "ready":
             self._begin_backoff("died")
 
     def on_loaded(self, process: Process) -> None:
-        self._loader.on_loaded(self._key, self._host.loads.last_ms, is_stepwise=self._host.is_stepwise)
-        self._host.step("loaded")
+        self._loader.on_loaded(self._key, self._loads.last_ms, is_stepwise=self._version.is_stepwise)
+        self._version.step("loaded")
         if process.state == "stopping":  # it has lost its ports or its volume meanwhile
             self._begin_backoff("died")
         else:
@@ -79,20 +87,20 @@ class Recovery:
 
     async def wake_if_it_fits(self) -> None:
         """As `wake`, for a load that nothing waits for, and that must evict nothing."""
-        if self._host.is_asleep and (process := self._loader.try_reserve(self._key)) is not None:
-            self._host.step("needed")
+        if self._version.is_asleep and (process := self._loader.try_reserve(self._key)) is not None:
+            self._version.step("needed")
             await self._wake_into(process)
 
     async def wake(self) -> None:
         """Load the model again. On failure, schedule the recovery and raise NotReady."""
-        if self._host.state != "asleep":  # it has changed since this task was begun
-            raise self._host.not_ready()
-        self._host.step("needed")
+        if self._version.state != "asleep":  # it has changed since this task was begun
+            raise self._version.not_ready()
+        self._version.step("needed")
         try:
-            if obstacle := self._host.restarts.volumes.obstacle(self._key):  # nothing is evicted in vain
+            if obstacle := self._restarts.volumes.obstacle(self._key):  # nothing is evicted in vain
                 raise VolumeBusy(obstacle)
             # Any other may start beside a process that still stops.
-            if self._host.has_one_process or self._host.restarts.stops_first:
+            if self._version.has_one_process or self._restarts.stops_first:
                 await self._processes.stops_ended()
             process = await self._loader.reserve(self._key)
         except IdunnoError as error:
@@ -101,10 +109,10 @@ class Recovery:
 
     async def _wake_into(self, process: Process) -> None:
         try:
-            await self._host.loads.load_first(process)
+            await self._loads.load_first(process)
         except IdunnoError as error:
             raise self._on_wake_failed(error) from error
-        self._memory_failures, self._host.used_ms = 0, self._loader.now_ms()
+        self._memory_failures, self._version.used_ms = 0, self._loader.now_ms()
         self.on_loaded(process)
 
     def _on_wake_failed(self, error: IdunnoError) -> NotReady:
@@ -120,11 +128,11 @@ class Recovery:
             self._begin_backoff("no memory")
             self._drop_successor()
             if not self._processes.records:
-                self._host.let_go()
+                self._let_go()
             return NotReady(str(error))
-        if self._host.restarts.settings.health:  # each further attempt waits for the path again
+        if self._restarts.settings.health:  # each further attempt waits for the path again
             self._loader.record_failure(self._key, str(error))
-        self.crashes += 1
+        self._version.crashes += 1
         self._begin_backoff("died")
         return LoadFailed(f"model {self._key[0]} could not be loaded: {without_lines(str(error))}")
 
@@ -139,15 +147,15 @@ class Recovery:
         if successor is not None:
             self._processes.retire(successor, reasons.NOT_NEEDED)
 
-    def _begin_backoff(self, event: str) -> None:
-        if self._host.state != "closed":
+    def _begin_backoff(self, event: Event) -> None:
+        if self._version.state != "closed":
             self._loader.memory.on_restart(self._key)
-            self._host.step(event)
+            self._version.step(event)
             self._is_needed.set()
 
     async def _reserve_for_restart(self) -> Process:
         """No memory is held while its volume is away, which may be for long."""
-        volumes = self._host.restarts.volumes
+        volumes = self._restarts.volumes
         if volumes.obstacle(self._key):
             self._drop_successor()
         process, self._successor = self._successor, None
@@ -164,15 +172,15 @@ class Recovery:
     async def _restart(self) -> None:
         """Start a process, in up to RESTARTS_MAX attempts. Raises the error of the last one."""
         for failed in range(1, RESTARTS_MAX + 1):
-            if self.crashes:  # a process that we killed ourselves is replaced at once
-                await asyncio.sleep(backoff_s(self.crashes - 1))
+            if self._version.crashes:  # a process that we killed ourselves is replaced at once
+                await asyncio.sleep(backoff_s(self._version.crashes - 1))
             try:
                 process = await self._reserve_for_restart()
-                await self._host.loads.load_first(process)
+                await self._loads.load_first(process)
                 self.on_loaded(process)
                 return
             except IdunnoError as error:
                 log.warning("model not restarted", extra={"model": self._key[0], "error": str(error)})
                 if failed == RESTARTS_MAX:
                     raise
-                self.crashes += 1
+                self._version.crashes += 1

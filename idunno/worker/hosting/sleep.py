@@ -1,7 +1,7 @@
 """Ends the processes of idle deployments that have `sleep-after`. The I/O shell of idleness.py.
 
-Rule 1: Sleep is an economy. A process is stopped only after the gateway has confirmed that it has
-        no request, and has stopped sending it any.
+Rule 1: Sleep is an optional stop. It begins only after the gateway has confirmed that the process
+        has no request, and has stopped sending it any.
 Rule 2: A process stays if its files would be lost, or if that cannot be ruled out.
 """
 
@@ -10,19 +10,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from idunno.base.errors import IdunnoError
 from idunno.base.tasks import Tasks
 from idunno.scheduler.core.common.messages import Sleeper
 from idunno.worker.core.held_model import Key
 from idunno.worker.core.idleness import Idleness
+from idunno.worker.hosting.host import ModelHost
+from idunno.worker.hosting.loads import ModelLoader
 from idunno.worker.processes import reasons
 from idunno.worker.processes.life_cycle import Process
-
-if TYPE_CHECKING:
-    from idunno.worker.hosting.host import ModelHost
-    from idunno.worker.hosting.loads import ModelLoader
 
 INSPECT_AGAIN_MS: Final = 30_000
 SAMPLE_S: Final = 0.5
@@ -55,9 +53,9 @@ class SleepWatch:
 
     def reports(self) -> list[Sleeper]:
         return [
-            Sleeper(*host.key, host.is_asleep, host.loads.last_ms, self._obstacle_of(host))
+            Sleeper(*host.key, host.version.is_asleep, host.loads.last_ms, self._obstacle_of(host))
             for host in self._hosts.values()
-            if host.sleep_after_s and host.is_serving
+            if host.version.sleep_after_s and host.is_serving
         ]
 
     def check(self) -> None:
@@ -67,7 +65,7 @@ class SleepWatch:
         self._awake = {
             host: self._awake.get(host) or _Awake(Idleness(now_ms))
             for host in hosts
-            if host is not None and host.sleep_after_s and host.state in ("ready", "restarting")
+            if host is not None and host.version.sleep_after_s and host.state in ("ready", "restarting")
         }
         for host, awake in self._awake.items():
             self._loader.memory.models[host.key].has_obstacle = bool(awake.obstacle)
@@ -80,8 +78,8 @@ class SleepWatch:
 
     def _observe(self, host: ModelHost, awake: _Awake, now_ms: int) -> bool:
         """Note its latest work, and return whether it is time for it to sleep."""
-        idleness, after_ms = awake.idleness, 1000 * host.sleep_after_s
-        idleness.on_use(max(host.used_ms, host.processes.last_request_ms()))
+        idleness, after_ms = awake.idleness, 1000 * host.version.sleep_after_s
+        idleness.on_use(max(host.version.used_ms, host.processes.last_request_ms()))
         idleness.on_cpu({one: one.runner.cpu_s for one in host.processes.serving}, now_ms, after_ms)
         if not after_ms or not idleness.is_unused(now_ms, after_ms):
             self._set_obstacle(awake, "")
@@ -128,13 +126,9 @@ class SleepWatch:
         return "" if self._may_end(host.key) else HAS_RECORDS
 
     async def _stop_if_idle(self, host: ModelHost, process: Process, since_s: float) -> None:
-        model, reason = self._loader.memory.models[host.key], reasons.sleep(host.sleep_after_s)
-        process.is_taken = model.is_dozing = True  # tasks wait for the outcome
-        try:
+        reason = reasons.sleep(host.version.sleep_after_s)
+        with host.processes.taken(process, for_sleep=True):
             is_withdrawn = await process.runner.withdraw_if_idle(since_s)
-        finally:
-            model.is_dozing = False
-            host.processes.give_back(process)
         if is_withdrawn:
             if host.processes.active == [process]:
                 host.unload(reason)

@@ -1,14 +1,14 @@
 # Spawns the processes of one model version, and loads the model into them.
 #
-# Rule 1: Some code refuses the symbolic links of a writable folder. If release 0.4.0 could have
-#         served the version, a failed load is repeated in the read-only folder, which has none.
+# Rule 1: Some code refuses the symbolic links of a writable folder. A stored version may rely on
+#         the read-only folder of release 0.4.0, which has none, so a failed load is repeated there.
 from __future__ import annotations
 
 import dataclasses
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -25,27 +25,34 @@ from idunno.sandbox.host.port_claims import keyless_ports
 from idunno.worker.core.idle_models import PLAIN, Spare
 from idunno.worker.core.process_spec import NO_SETTINGS, PLAIN_PROCESS, ProcessSettings, ProcessSpec
 from idunno.worker.hosting.model_code import ModelCode
-from idunno.worker.hosting.volume_access import VolumeAccess
+from idunno.worker.hosting.restarts import Restarts
+from idunno.worker.hosting.version import HeldVersion
 from idunno.worker.processes.life_cycle import Process
 from idunno.worker.processes.runner import ModelDied, ProcessRole, Runner
 from idunno.worker.processes.standby import Standby
+from idunno.worker.processes.threads import ProcessThreads
 from idunno.worker.processes.warm_runners import WarmRunners
 from idunno.worker.storage.working_folder import COPIED_BYTES_MAX
-
-if TYPE_CHECKING:
-    from idunno.worker.hosting.host import ModelHost
 
 CODE_KINDS: Final = ("python", "mlflow")
 """They name no libraries, but often wrap a table model."""
 
 
 class ProcessStarter:
-    """The spawner of one host's processes."""
+    """The spawner of one version's processes."""
 
-    def __init__(self, host: ModelHost, runners: WarmRunners, volumes: VolumeAccess, standby: Standby) -> None:
-        self._host, self._runners, self._volumes, self.standby = host, runners, volumes, standby
-        self._assignment, self._key = host.assignment, host.key
-        self._processes, self._threads = host.processes, host.threads
+    def __init__(
+        self,
+        version: HeldVersion,
+        threads: ProcessThreads,
+        restarts: Restarts,
+        runners: WarmRunners,
+        standby: Standby,
+        local_path: Callable[[str], str],
+    ) -> None:
+        self._version, self._key, self._assignment = version, version.key, version.assignment
+        self._processes, self._threads, self._restarts = version.processes, threads, restarts
+        self._runners, self.standby, self._local_path = runners, standby, local_path
         self.spare: Spare | None = None  # what has the imports for the first process; None: nothing
         self.load_ms = 0  # of the last load, as in control.Loaded
         self.device: DeviceUse | None = None  # likewise
@@ -75,13 +82,13 @@ class ProcessStarter:
         spec, runtime = self._spec, self._assignment.runtime
         may_take_tables = bool(kind(runtime).libraries) or runtime in CODE_KINDS
         is_closed = spec.fits_spare and not spec.settings.has_effects and not self._code.unconfined
-        may_grow = self._threads.cores.slots > 1 and not self._host.is_single
+        may_grow = self._threads.cores.slots > 1 and not self._version.is_single
         return self._runners.is_on and bool(spec.environment) and may_take_tables and is_closed and may_grow
 
     def begin_standby(self, first_load: Callable[[], Awaitable[None]]) -> None:
         """It runs the model's code only after `first_load`, and only if the model takes tables:
         others mostly fill the cores with threads."""
-        spec, runtime, folder = self._spec, self._assignment.runtime, self._host.folder
+        spec, runtime, folder = self._spec, self._assignment.runtime, self._local_path(self._version.files.folder)
         threads = self._threads.cores.threads_of_next(1.0, is_first=False)
         # Libraries may read variables at their import, and every load of an MLflow model sets one.
         imports_early = spec.settings == NO_SETTINGS and runtime != "mlflow"
@@ -108,7 +115,7 @@ class ProcessStarter:
     async def activate_standby(self, reservation: Process) -> Process | None:
         """The standby in the place of a further process, if it has the settings and threads that
         one needs."""
-        signature, restarts = self._host.signature, self._host.restarts
+        signature, restarts = self._version.signature, self._restarts
         try:
             revision = await restarts.read()
         except IdunnoError:  # the load reports that, or uses earlier settings
@@ -135,9 +142,9 @@ class ProcessStarter:
     ) -> None:
         """Spawn the process, and load the model. It gets the threads of the one that it `replaces`.
         If this raises, the caller retires it, or calls this again."""
-        if self._host.is_single or settings.volumes:
+        if self._version.is_single or settings.volumes:
             self._threads.drop_choice()
-        is_heir = replaces is not None and (replaces.is_main or self._host.is_single)
+        is_heir = replaces is not None and (replaces.is_main or self._version.is_single)
         is_main = is_heir or self._processes.count == 1
         process.threads = self._threads.of_next(is_main=is_main)
         spec = dataclasses.replace(self._spec, gpu=gpu, settings=settings, cards=cards)
@@ -157,7 +164,7 @@ class ProcessStarter:
             self._threads.make_main(process)
         self.load_ms, self.device, self._threads.variable = loaded.took_ms, loaded.device, loaded.threads_variable
         if loaded.signature is not None:
-            process.signature = self._host.setup.signature_file.completed(loaded.signature)
+            process.signature = self._version.signature_file.completed(loaded.signature)
             self._threads.processes_allowed = loaded.signature.processes
 
     async def _load_with_retry(self, process: Process, spec: ProcessSpec, *, is_private: bool) -> Loaded:
@@ -165,7 +172,7 @@ class ProcessStarter:
         try:
             return await attempt(check_batching=True, is_writable=self._is_writable)
         except ModelDied:
-            if self._host.signature is not None or process.child is None:
+            if self._version.signature is not None or process.child is None:
                 raise
             # Synthetic rows may have killed the process; real ones might not.
             return await attempt(check_batching=False, is_writable=self._is_writable)
@@ -184,8 +191,8 @@ class ProcessStarter:
     ) -> Loaded:
         await _close_attempt(process)
         self._processes.attach(process, await self._spawn(spec))
-        host, settings = self._host, spec.settings
-        request = Load(host.folder, self._assignment.runtime, process.threads, host.signature, check_batching)
+        settings, folder = spec.settings, self._local_path(self._version.files.folder)
+        request = Load(folder, self._assignment.runtime, process.threads, self._version.signature, check_batching)
         request = replace(request, is_checked=self._assignment.awaits_example)
         is_writable = is_writable or bool(settings.volumes and not spec.image)  # for the links
         role = ProcessRole(*self._key, is_private, is_writable, settings)
@@ -196,7 +203,7 @@ class ProcessStarter:
 
     async def _spawn(self, spec: ProcessSpec) -> Runner:
         if spec.settings.volumes:
-            return await self._volumes.start(self._key, spec, self._runners.take)
+            return await self._restarts.volumes.start(self._key, spec, self._runners.take)
         is_first = self._processes.count == 1 and spec.gpu is None  # further ones have fewer threads than the spare
         return await self._runners.take(spec, self.spare if is_first else None)
 

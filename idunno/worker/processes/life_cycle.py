@@ -2,9 +2,11 @@
 
 Rule 1: A process has one record. Every count of processes, and of their memory, is derived from
         the records, which are removed only at the exit.
-Rule 2: Every stop is a call of `retire` with a reason. It waits for nothing.
-Rule 3: An economy cuts off no work: the process gets no new requests, and ends when it is done. A
-        later stop of another kind limits that to the usual drain.
+Rule 2: Every stop is a call of `retire` with a reason, which waits for nothing. A process that
+        ends otherwise, also by a kill for a limit or a lost volume, counts as crashed.
+Rule 3: An optional stop cuts off no work: the process gets no new requests, and ends when it is
+        done. A later stop of another kind limits that to the usual drain.
+Rule 4: A process is taken and given back only through its table.
 """
 
 from __future__ import annotations
@@ -12,11 +14,11 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
-from collections.abc import Iterable
-from contextlib import ExitStack
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from idunno.base.tasks import Tasks
 from idunno.models.signature import Signature
@@ -25,9 +27,7 @@ from idunno.worker.core.model_memory import Key
 from idunno.worker.core.process_spec import Revision
 from idunno.worker.processes import reasons
 from idunno.worker.processes.reasons import Reason
-
-if TYPE_CHECKING:
-    from idunno.worker.processes.runner import Runner
+from idunno.worker.processes.runner import Runner
 
 log = logging.getLogger("idunno.worker")
 
@@ -60,6 +60,7 @@ class Process:
     claims: ExitStack = field(default_factory=ExitStack)  # its ports and cards, until it exits
     is_taken: bool = False  # by a task, or by whatever else calls it
     is_withdrawn: bool = False  # no further task may take it
+    is_sleep_pending: bool = False  # it sleeps if the gateway confirms that it has no request
     idle_order: int = 0  # higher than that of each process that has been idle for longer
     served_s: float | None = None  # since when, by the loop's clock
     reason: Reason | None = None  # why it stops
@@ -88,19 +89,18 @@ class Process:
         return self.served_s is not None
 
     @property
-    def is_patient(self) -> bool:
-        """Whether it stops for an economy, and so without a deadline."""
-        return self.reason is not None and self.reason.is_economy
+    def has_optional_stop(self) -> bool:
+        return self.reason is not None and self.reason.is_optional
 
     @property
-    def is_lingering(self) -> bool:
-        """Whether such a stop waits for long work, so that nobody knows when its memory is free."""
-        return self.is_patient and self.has_long_work
+    def is_draining_without_deadline(self) -> bool:
+        """The process is finishing long work, such as a stream. Do not plan with its memory."""
+        return self.has_optional_stop and self.has_long_work
 
     @property
     def is_leaving(self) -> bool:
         """Whether it stops, and its memory will soon be free."""
-        return self.state == "stopping" and not self.is_lingering
+        return self.state == "stopping" and not self.is_draining_without_deadline
 
 
 class Owner(Protocol):
@@ -178,13 +178,13 @@ class ProcessTable:
 
     def least_needed(self, reason: Reason) -> Process | None:
         """The process that the version can best do without, unless it is the only one. A stop that
-        may cut off work avoids that first, and takes a patient stop before another such process."""
+        may cut off work avoids that first, and prefers a process that is draining already."""
         idle = self.idle if len(self.serving) > 1 else []
-        if reason.is_economy:
+        if reason.is_optional:
             return min(idle, key=lambda one: (one.is_main, one.has_long_work, one.runner.last_request_s), default=None)
-        lingering = [one for one in self.records if one.is_lingering]
+        draining = [one for one in self.records if one.is_draining_without_deadline]
         return min(
-            lingering + idle,
+            draining + idle,
             key=lambda one: (one.has_long_work, one.is_idle, one.is_main, one.runner.last_request_s),
             default=None,
         )
@@ -205,6 +205,7 @@ class ProcessTable:
         """It is spawned. A repeated load attaches another runner, after closing the last."""
         assert process.state != "stopping", "only whoever spawns a process may retire it meanwhile"
         process.child, runner.on_exit = runner, partial(self._on_child_exit, process)
+        runner.retire = partial(self._end_child, process, runner)
 
     def promote(self, standby: Process, reservation: Process) -> None:
         """The standby takes the place of a process that is not spawned yet."""
@@ -217,8 +218,36 @@ class ProcessTable:
         process.served_s, process.idle_order = asyncio.get_running_loop().time(), next(self._serial)
         self._retire_if_dead(process)
 
+    def take(self, process: Process) -> None:
+        """No other task gets the process until the caller calls `give_back`."""
+        process.is_taken = True
+
+    async def take_after_task(self, process: Process, wait_for_change: Callable[[], Awaitable[None]]) -> bool:
+        """Take the process once its task has ended, before any other task does. False: the process
+        no longer serves."""
+        process.is_withdrawn = True
+        try:
+            while process.state != "stopping" and not process.is_idle:
+                await wait_for_change()
+        finally:
+            process.is_withdrawn = False
+        if is_idle := process.is_idle:
+            self.take(process)
+        return is_idle
+
+    @contextmanager
+    def taken(self, process: Process, *, for_sleep: bool = False) -> Iterator[None]:
+        """`for_sleep`: new tasks of the version wait until the context ends."""
+        self.take(process)
+        process.is_sleep_pending = for_sleep
+        try:
+            yield
+        finally:
+            process.is_sleep_pending = False
+            self.give_back(process)
+
     def give_back(self, process: Process) -> None:
-        """Whoever had taken it is done."""
+        """Whoever had taken the process is done."""
         if process.is_gone.is_set():
             return
         process.is_taken, process.idle_order = False, next(self._serial)
@@ -228,7 +257,7 @@ class ProcessTable:
     def retire(self, process: Process, reason: Reason) -> None:
         """Begin its stop. A task that still has it gets NotReady."""
         if process.state == "stopping":
-            if process.is_patient and not reason.is_economy and process.is_alive:
+            if process.has_optional_stop and not reason.is_optional and process.is_alive:
                 self._hurry(process, reason)
             return
         process.reason = reason
@@ -251,6 +280,12 @@ class ProcessTable:
     async def stops_ended(self) -> None:
         await self._stops.ended()
 
+    async def _end_child(self, process: Process, runner: Runner, reason: Reason) -> None:
+        if process.child is runner and process.revision is not None:
+            await self.end([process], reason)
+        else:  # the load then fails, and its caller retires the record
+            await runner.close()
+
     def _hurry(self, process: Process, reason: Reason) -> None:
         process.reason = reason
         self._log(process, reason)
@@ -259,7 +294,7 @@ class ProcessTable:
 
     async def _stop(self, process: Process) -> None:
         try:
-            await (process.runner.close_when_done() if process.is_patient else process.runner.close())
+            await (process.runner.close_when_done() if process.has_optional_stop else process.runner.close())
         finally:
             self._remove(process)
 

@@ -9,15 +9,15 @@ from idunno.base.times import age_text
 
 class Reason(NamedTuple):
     """The reason for one stop. An `ordered` or `needed` stop ends open work after the drain. An
-    `economy` waits for it."""
+    `optional` one, which only saves resources, waits for it."""
 
-    kind: Literal["ordered", "needed", "economy"]
+    kind: Literal["ordered", "needed", "optional"]
     cause: str  # as in ProcessEnd
     text: str
 
     @property
-    def is_economy(self) -> bool:
-        return self.kind == "economy"
+    def is_optional(self) -> bool:
+        return self.kind == "optional"
 
 
 UNASSIGNED: Final = Reason("ordered", "unassigned", "its version was stopped, replaced, removed or moved")
@@ -36,8 +36,8 @@ VERSION_FAILED: Final = Reason("needed", "load", "its version could not be set u
 TASK: Final = Reason("needed", "task", "a task has crashed it, timed out, or could not be cancelled")
 NOT_NEEDED: Final = Reason("needed", "unused", "it was prepared, and was not needed")
 
-SCALE_DOWN: Final = Reason("economy", "scale-down", "fewer processes were needed")
-IDLE: Final = Reason("economy", "idle", "it was idle, and loads quickly")
+SCALE_DOWN: Final = Reason("optional", "scale-down", "fewer processes were needed")
+IDLE: Final = Reason("optional", "idle", "it was idle, and loads quickly")
 
 CRASH_CAUSE: Final = "crash"
 MEMORY_CAUSE: Final = "memory"
@@ -63,8 +63,8 @@ def memory_for(model: str, version: int) -> Reason:
 
 
 def sleep(after_s: int) -> Reason:
-    return Reason("economy", "sleep", f"it went to sleep after {age_text(1000 * after_s)} without work")
+    return Reason("optional", "sleep", f"it went to sleep after {age_text(1000 * after_s)} without work")
 
 
 def threads(count: int) -> Reason:
-    return Reason("economy", "threads", f"the threads of each process were set to {count}")
+    return Reason("optional", "threads", f"the threads of each process were set to {count}")

@@ -36,6 +36,7 @@ from idunno.ipc.control import (
 )
 from idunno.models.signature import Signature
 from idunno.worker.core.process_spec import NO_SETTINGS, PLAIN_PROCESS, Fetched, ProcessSettings, ProcessSpec
+from idunno.worker.processes.reasons import Reason
 
 if TYPE_CHECKING:
     from idunno.sandbox.host.commands import ContainerCommands
@@ -88,6 +89,8 @@ class Runner(Protocol):
 
     task_threads: int  # as in Run
     on_exit: Callable[[bool], None]  # called on any exit, with whether the process had online requests
+    retire: Callable[[Reason], Awaitable[None]]
+    """ProcessTable.end, for a caller that has only the runner. A `close` would count as a crash."""
 
     @property
     def alive(self) -> bool: ...

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from idunno.base.errors import IdunnoError
 from idunno.base.tasks import Tasks, begin
@@ -19,9 +19,7 @@ from idunno.models.timeouts import LOAD_S
 from idunno.worker.core.model_memory import Key
 from idunno.worker.processes import reasons
 from idunno.worker.processes.life_cycle import Process, ProcessTable
-
-if TYPE_CHECKING:
-    from idunno.worker.processes.runner import Runner
+from idunno.worker.processes.runner import Runner
 
 log = logging.getLogger("idunno.worker")
 

@@ -82,7 +82,7 @@ class OneModel:
         async with self._state.slot(host), open_session(self._state, host) as session:
             count = await session.count(file, self._lease.rules)
             rows_max = min(count.queries, CALL_QUERIES)
-            has_fixed_size = count.whole_rows or self._api in GENERATING or host.is_stepwise
+            has_fixed_size = count.whole_rows or self._api in GENERATING or host.version.is_stepwise
             may_probe = not has_fixed_size and not host.restarts.settings.volumes  # each row may write
             if may_probe and host.cost.needs_probe(count.queries):
                 with suppress(ModelFailed):  # the tasks report it
@@ -146,7 +146,7 @@ class OneModel:
     @contextmanager
     def _hearing_of_next(self, session: ModelSession) -> Iterator[None]:
         """An engine's process begins the next task's rows beside this one's last."""
-        if is_engine(self._host) and self._host.is_stepwise and self._state.group and not self._api:
+        if is_engine(self._host) and self._host.version.is_stepwise and self._state.group and not self._api:
             self._state.announce = session.announce
             self._announce_next()
         try:
@@ -174,5 +174,5 @@ class OneModel:
         return grouped_with(state, waiting, state.context.slot_count)
 
     def _session(self, is_one_call: bool) -> AbstractAsyncContextManager[ModelSession]:
-        has_steps = bool(self._api) or self._host.is_stepwise
+        has_steps = bool(self._api) or self._host.version.is_stepwise
         return open_session(self._state, self._host, is_one_call=is_one_call, has_steps=has_steps)

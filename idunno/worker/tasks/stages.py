@@ -335,7 +335,7 @@ class Stages:
         """Hold a slot and a process for a step, whose stage is named in errors. `offset`: as in
         `ModelSession.run`."""
         host, where = self._state.host(*self._pipeline.steps[number].key), self._where(number)
-        opening = open_session(self._state, host, is_one_call=self._is_whole, has_steps=host.is_stepwise)
+        opening = open_session(self._state, host, is_one_call=self._is_whole, has_steps=host.version.is_stepwise)
         try:
             async with self._state.slot(host), opening as session:
                 yield session

@@ -161,7 +161,7 @@ class ThreadTuner:
             return "as set in node.toml"
         if host.assignment.needs.gpu or (host.signature is not None and host.signature.is_engine):
             return "an engine, or an app on a GPU, is never restarted for speed"
-        if host.is_single or host.restarts.stops_first:
+        if host.version.is_single or host.restarts.stops_first:
             return "an app with state is never restarted for speed"
         return ""
 

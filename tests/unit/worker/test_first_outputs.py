@@ -17,7 +17,11 @@ async def test_an_app_with_network_access_gets_no_rows_for_a_note(monkeypatch, p
     state, file, session = MagicMock(), MagicMock(), AsyncMock()
     state.lease.options = options.encode(options.Options())
     host = state.host.return_value
-    host.signature.route, host.restarts.settings, host.is_stepwise = "/predict", ProcessSettings(ports=ports), False
+    host.signature.route, host.restarts.settings, host.version.is_stepwise = (
+        "/predict",
+        ProcessSettings(ports=ports),
+        False,
+    )
     host.cost = MagicMock(estimate=Cost(), needs_probe=lambda rows: False, task_us=lambda rows: 0)
     file.request.return_value = Run("input", "csv", 0, 8, "output")
     session.count.return_value = RowCount(100, "2")

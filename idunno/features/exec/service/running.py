@@ -204,7 +204,7 @@ class RunningCommand:
         if not (command.end_reason or command.outcome.error):
             await is_set_within(self._process.is_gone, REASON_S)
         why = command.end_reason or command.outcome.error or "it was killed"
-        if (stop := self._process.reason) is not None and not stop.is_economy:
+        if (stop := self._process.reason) is not None and not stop.is_optional:
             why = f"its container has ended, because {stop.text}"
         raise _unknown(why)
 

@@ -36,7 +36,7 @@ class DeviceUses:
         name, key = self._node.name, (call.request.model, call.request.version)
         host = self._host(*key)
         return Devices(
-            {name: host.device} if host is not None and host.is_serving and host.device else {},
+            {name: host.loads.device} if host is not None and host.is_serving and host.loads.device else {},
             [name] if key in with_unopened_gpus(self._node) else [],
         )
 

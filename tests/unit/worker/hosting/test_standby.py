@@ -138,7 +138,7 @@ async def test_it_serves_requests_with_the_current_signature(tmp_path: Path, pro
     async with worker(tmp_path, processes) as w:
         await deploy(w, processes)
         host = w.agent.host("m", 1)
-        host.signature = replace(host.signature, batched=False)
+        host.version.signature = replace(host.signature, batched=False)
         host.grow(1)
         await until(lambda: processes.activated == 1)
         assert processes.settled == [host.signature]

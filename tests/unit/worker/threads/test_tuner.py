@@ -122,7 +122,7 @@ async def test_an_app_that_gets_state_has_all_cores_at_its_next_start(tmp_path, 
         app.host.update(replace(app.host.assignment, has_one_process=True))
         if tuner_interrupts:  # it then takes a process that is about to end for the main one
             first = app.host.processes.serving[0]
-            first.is_taken = True
+            app.host.processes.take(first)
             app.host.threads.drop_choice()
             await app.host.processes.end([first], ONE_PROCESS)
         while app.host.shed_process(ONE_PROCESS):
