@@ -18,6 +18,7 @@ from typing import Final
 from idunno.base.errors import NotReady, PermissionDenied
 from idunno.base.tasks import Tasks
 from idunno.gateway.access.access import Access
+from idunno.gateway.access.clients import UserClients, no_node
 from idunno.gateway.access.core.keys import Key, Keys, KeyState
 from idunno.gateway.control.messages import Address, AppLink
 from idunno.gateway.http import config
@@ -28,6 +29,7 @@ from idunno.gateway.http.request import APP_HOST, Handler, Request
 from idunno.gateway.http.router import Action, HttpRoute, Router
 from idunno.gateway.http.server import Server
 from idunno.gateway.inference.service import InferenceService
+from idunno.gateway.protocols.common.predictions import ReadLarge
 from idunno.gateway.protocols.common.predictions import wait_for_signature as handle_later
 from idunno.gateway.protocols.native import docs
 from idunno.gateway.protocols.native.openapi import with_document
@@ -35,11 +37,8 @@ from idunno.gateway.protocols.native.routes import NativeRoutes
 from idunno.gateway.protocols.openai import errors as openai_errors
 from idunno.gateway.protocols.openai import routes as openai
 from idunno.gateway.protocols.web.routes import WebRouter
-from idunno.plugins.protocols.chat_apis import errors as chat_errors
-from idunno.plugins.protocols.chat_apis import routes as chat_apis
-from idunno.plugins.protocols.mlflow import routes as mlflow
-from idunno.plugins.protocols.oip.routes import OipRoutes, ReadLarge
-from idunno.plugins.protocols.registry import WEB_APP
+from idunno.plugins.protocols import registry
+from idunno.plugins.protocols.registry import CHAT_APIS, IN_LINKS, WEB_APP
 from idunno.wire.calls import Role
 from idunno.wire.http_keys import PREDICT, Rights
 
@@ -125,13 +124,18 @@ class LinkServer(Server):
         self._key = KeyState(Key(self._user, b"", self._user, Role.USER.value), 0.0)
         self._key.rights = rights
         self._web = LinkedApp(service, rights)
-        routes = [*NativeRoutes(service).routes(), *OipRoutes(service, read_large).routes()]
-        routes += [*mlflow.routes(service), *openai.routes(service), *chat_apis.routes(service), *docs.routes()]
+        routes, nobody = (
+            [*NativeRoutes(service).routes(), *openai.routes(service)],
+            UserClients(_no_access(service), no_node),
+        )
+        for name in IN_LINKS:
+            routes += registry.load(name).serve(service, nobody, read_large)
+        routes += docs.routes()
         limited = [one._replace(action=partial(self._act, one)) for one in with_document(routes, service)]
         self._model = Router(limited, Guard(None))
         site = self._site
         site.memory, site.errors, site.store_durable = memory, service.http_errors, _refuse_durable
-        site.below = openai_errors.PREFIX, chat_errors.refusal
+        site.below = openai_errors.PREFIX, registry.load(CHAT_APIS).openai_refusal
         self._sweep(asyncio.get_running_loop())
 
     def change(self, link: AppLink, connections_max: int) -> None:
@@ -198,7 +202,7 @@ class LinkedApp(WebRouter):
 
     def __init__(self, service: InferenceService, rights: LinkRights) -> None:
         address = Address(WEB_APP + rights.link.target, trusted_proxies="")
-        super().__init__(service, Access(Keys(), service.clock, lambda client, server: None), address, Guard(None))
+        super().__init__(service, _no_access(service), address, Guard(None))
         self._rights, self._may_close = rights, True
 
     def __call__(self, request: Request) -> Handler:
@@ -226,6 +230,11 @@ class LinkConnection(Connection):
     @property
     def is_busy(self) -> bool:
         return bool(self._in_flight)
+
+
+def _no_access(service: InferenceService) -> Access:
+    """It knows no key and no user."""
+    return Access(Keys(), service.clock, lambda client, server: None)
 
 
 def _refuse_durable(prediction: object) -> None:

@@ -37,8 +37,3 @@ def was_killed_at_timeout(crash_reason: str) -> bool:
 def may_lack_parameters(signature: Signature) -> bool:
     """Whether the model may have parameters that its signature does not list."""
     return not signature.has_all_parameters and signature.kind in ("python", "mlflow", "mlserver")
-
-
-def is_mlflow_by_kind(signature: Signature) -> bool:
-    """For a signature that was stored before signatures had `mlflow_version`."""
-    return signature.kind == "mlflow" or (signature.kind == "mlserver" and signature.inputs[0].meaning != "request")

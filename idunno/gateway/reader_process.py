@@ -1,5 +1,5 @@
-# A process that parses large Open Inference Protocol requests for the gateway. They would block the
-# gateway's loop even from a thread, because the JSON decoder holds the GIL.
+# A process that parses large requests of a protocol for the gateway. They would block the gateway's
+# loop even from a thread, because the JSON decoder holds the GIL.
 #
 # Rule 1: it reads one request after another. It is started for the first one, and ends when none
 #         has come for IDLE_S.
@@ -11,18 +11,18 @@ import select
 import socket
 import sys
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
-from idunno.base.errors import Exhausted, IdunnoError, TooLarge, from_code
+from idunno.base.errors import Exhausted, IdunnoError, from_code
 from idunno.base.malloc import give_back_large_blocks
 from idunno.base.tasks import Tasks
 from idunno.gateway.inference.core.request import DEADLINE_S, Body, ModelRoute, PackedRows, parts_of
 from idunno.ipc.packets import Bytes, Ended, Packet, Packets, pair
 from idunno.ipc.parent import die_with
 from idunno.ipc.spawn import Child, spawn
-from idunno.plugins.protocols.oip.core import requests as oip
+from idunno.plugins.protocols.registry import Parser, load_parser
 
 IDLE_S: Final = 60.0
 """The process exits after this idle time. It takes 0.3 s to start, and holds 30 MB."""
@@ -39,14 +39,18 @@ class _ReadRequest(msgspec.Struct):
 class _ReadResult(msgspec.Struct):
     """The data is a Body of this `kind`, or else the inputs of so many `rows`."""
 
-    id: str | None = None
-    parameters: dict[str, Any] = {}
-    outputs: list[oip.WantedOutput] = []
+    rest: msgspec.Raw = msgspec.Raw(b"null")
+    """Of the request, which only its protocol reads."""
     kind: str = ""
     rows: int = 0
     sizes: list[int] = []
     error: tuple[str, str] | None = None
     """Code and text."""
+
+
+async def read_here(route: ModelRoute, body: bytes, json_size: int | None) -> tuple[bytes, PackedRows | Body]:
+    """Implements ReadLarge for a server without that process."""
+    return load_parser()(route, body, json_size)
 
 
 class ReaderProcess:
@@ -56,10 +60,8 @@ class ReaderProcess:
         self._lock, self._idle_timer = asyncio.Lock(), Tasks()
         self._running: tuple[Child, Packets] | None = None
 
-    async def read(
-        self, route: ModelRoute, body: bytes, json_size: int | None
-    ) -> tuple[oip.ParsedRequest, PackedRows | Body]:
-        """Like oip.Reader.read, but also raises Exhausted."""
+    async def read(self, route: ModelRoute, body: bytes, json_size: int | None) -> tuple[bytes, PackedRows | Body]:
+        """Like `read_here`, but also raises Exhausted."""
         try:
             async with asyncio.timeout(DEADLINE_S), self._lock:
                 packet = await self._call(msgspec.msgpack.encode(_ReadRequest(route, json_size)), body)
@@ -70,14 +72,13 @@ class ReaderProcess:
             raise Exhausted(f"the process that reads large requests has ended or does not start: {HINT}") from None
         if result.error is not None:
             raise from_code(*result.error)
-        parsed = oip.InferRequest([], result.id, result.parameters, result.outputs)
         if result.kind:
-            return parsed, Body(data, result.kind)
+            return bytes(result.rest), Body(data, result.kind)
         inputs, rest = [], memoryview(data)
         for size in result.sizes:
             inputs.append(rest[:size])
             rest = rest[size:]
-        return parsed, PackedRows(tuple(inputs), result.rows, route.digest)
+        return bytes(result.rest), PackedRows(tuple(inputs), result.rows, route.digest)
 
     async def close(self) -> None:
         await self._idle_timer.end()
@@ -129,17 +130,13 @@ async def _wait_readable(packets: Packets) -> None:
 # -- in the process --------------------------------------------------------------------------------
 
 
-def _read(packet: Packet) -> tuple[_ReadResult, tuple[Bytes, ...]]:
+def _read(packet: Packet, parse: Parser) -> tuple[_ReadResult, tuple[Bytes, ...]]:
     request = msgspec.msgpack.decode(packet.head, type=_ReadRequest)
     try:
-        parsed, content = oip.Reader(request.route).read(bytes(packet.data), request.json_size)
-        given = {} if oip.takes_requests(request.route.signature) else _bounded(oip.model_parameters(parsed))
+        rest, content = parse(request.route, bytes(packet.data), request.json_size)
     except IdunnoError as error:
         return _ReadResult(error=(error.code, str(error)[:1000])), ()
-    outputs = [
-        oip.WantedOutput(one.name, _supported_only(one.parameters)) for one in (parsed.outputs or [])[: oip.OUTPUTS_MAX]
-    ]
-    result = _ReadResult(parsed.id, _supported_only(parsed.parameters) | given, outputs)
+    result = _ReadResult(msgspec.Raw(rest))
     if isinstance(content, Body):
         result.kind = content.kind
     else:
@@ -147,20 +144,9 @@ def _read(packet: Packet) -> tuple[_ReadResult, tuple[Bytes, ...]]:
     return result, parts_of(content)
 
 
-def _supported_only(parameters: dict[str, Any] | None) -> dict[str, Any]:
-    return {name: value for name in oip.PARAMETERS if isinstance(value := (parameters or {}).get(name), int)}
-
-
-def _bounded(parameters: dict[str, Any]) -> dict[str, Any]:
-    """Raises TooLarge."""
-    if (size := len(msgspec.json.encode(parameters))) > oip.QUICK_BYTES:
-        raise TooLarge(f"the request's parameters take {size} bytes: send data as inputs")
-    return parameters
-
-
-def _serve(packets: Packets) -> None:
+def _serve(packets: Packets, parse: Parser) -> None:
     if (packet := packets.receive()) is not None:
-        result, data = _read(packet)
+        result, data = _read(packet, parse)
         packets.send(msgspec.json.encode(result), data)
 
 
@@ -170,9 +156,10 @@ def main() -> None:
     give_back_large_blocks()
     packets, arrivals = Packets(socket.socket(fileno=control)), select.poll()
     arrivals.register(control, select.POLLIN)
+    parse = load_parser()
     with suppress(Ended):
         while arrivals.poll():
-            _serve(packets)
+            _serve(packets, parse)
 
 
 if __name__ == "__main__":

@@ -27,7 +27,7 @@ from idunno.gateway.http.router import FOR_METRICS, HttpRoute, Router
 from idunno.gateway.http.server import Server
 from idunno.gateway.inference.core.request import Backend
 from idunno.gateway.inference.service import InferenceService
-from idunno.gateway.protocols.common.interface import load_protocol
+from idunno.gateway.protocols.common.predictions import ReadLarge
 from idunno.gateway.protocols.common.starting import until_caught_up
 from idunno.gateway.protocols.native import docs
 from idunno.gateway.protocols.native.openapi import with_document
@@ -38,12 +38,9 @@ from idunno.gateway.protocols.openai import routes as openai
 from idunno.gateway.protocols.web.core.hosts import HostNames
 from idunno.gateway.protocols.web.host_routes import HostRouter
 from idunno.gateway.protocols.web.routes import WebRouter
-from idunno.plugins.protocols.chat_apis import errors as chat_errors
-from idunno.plugins.protocols.chat_apis import routes as chat_apis
-from idunno.plugins.protocols.mlflow import routes as mlflow
-from idunno.plugins.protocols.oip.repository import Repository
-from idunno.plugins.protocols.oip.routes import OipRoutes, ReadLarge, read_here
-from idunno.plugins.protocols.registry import GRPC, MLFLOW, WEB_APP
+from idunno.gateway.reader_process import read_here
+from idunno.plugins.protocols import registry
+from idunno.plugins.protocols.registry import ALWAYS_ON, CHAT_APIS, GRPC, MLFLOW, WEB_APP
 from idunno.wire.calls import Role
 
 OTHER_DESCRIPTORS: Final = 64
@@ -79,20 +76,20 @@ class HttpServer(Server):
         access = Access(keys or Keys(), clock, own_user, service.check_caught_up, report_keyless, wall_time=wall_time)
         self._access = access
         self.trust_proxies(address.trusted_proxies)
-        clients, refusal = UserClients(access, connect), request.refusal
+        clients, refusal, connection = UserClients(access, connect), request.refusal, None
         durable, batches = DurableRoutes(access, connect), BatchRoutes(service, access, connect)
         if address.protocol == GRPC:
-            from idunno.plugins.protocols.grpc.routes import GrpcRoutes  # its libraries are an extra
-
-            routes = list(GrpcRoutes(service, read_large, clients).routes())
+            protocol = registry.load(GRPC)
+            routes, connection = protocol.serve(service, clients, read_large), protocol.connection
         elif address.protocol.startswith(MLFLOW):  # with /v2, as MLServer has both
             routes = own_routes(service, clients, durable, batches, read_large)
-            routes += mlflow.routes(service, address.protocol.removeprefix(MLFLOW))
+            name, _, model = address.protocol.partition(":")
+            routes += registry.load(name).serve(service, clients, read_large, model)
         elif address.protocol.startswith(WEB_APP):
             routes = []
         elif address.protocol:
-            protocol = load_protocol(address.protocol)
-            routes, refusal = [*protocol.routes(service, clients), durable.route()], protocol.refusal
+            protocol = registry.load(address.protocol)
+            routes, refusal = [*protocol.serve(service, clients, read_large), durable.route()], protocol.refusal
             routes += NativeRoutes(service).health_routes()
         else:
             routes = own_routes(service, clients, durable, batches, read_large)
@@ -147,18 +144,15 @@ class HttpServer(Server):
         self._site.errors = service.http_errors
         self._site.origins, self._site.is_public = origins, bool(address.public)
         if refusal is request.refusal and not is_web_app:
-            self._site.below = openai_errors.PREFIX, chat_errors.refusal
+            self._site.below = openai_errors.PREFIX, registry.load(CHAT_APIS).openai_refusal
             self._site.upload_path = UPLOAD_PATH.encode()
             self._site.is_app_host = self._by_host.is_app_host
         self._site.store_durable = None if connect is no_node else durable.submit
-        self._is_grpc = address.protocol == GRPC
-        if self._is_grpc:
-            from idunno.plugins.protocols.grpc.connection import GrpcConnection
-
-            self._connection = GrpcConnection
+        self._has_own_connections = connection is not None
+        self._connection = connection or self._connection
 
     def _choose_protocol(self, negotiated: str | None) -> asyncio.Protocol:
-        if negotiated != "h2" or self._is_grpc:
+        if negotiated != "h2" or self._has_own_connections:
             return super()._choose_protocol(negotiated)
         from idunno.gateway.http2.pages import PageConnection  # most gateways never need h2
 
@@ -191,9 +185,9 @@ def own_routes(
     batches: BatchRoutes,
     read_large: ReadLarge = read_here,
 ) -> list[HttpRoute]:
-    oip = OipRoutes(service, read_large)
-    routes = [*NativeRoutes(service).routes(), *oip.routes(), *Repository(clients, oip.reply).routes(), durable.route()]
-    routes += AccuracyRoutes(clients).routes()
-    routes += [*mlflow.routes(service), *openai.routes(service), *chat_apis.routes(service)]
+    routes = [*NativeRoutes(service).routes(), durable.route(), *AccuracyRoutes(clients).routes()]
+    routes += openai.routes(service)
+    for name in ALWAYS_ON:
+        routes += registry.load(name).serve(service, clients, read_large)
     routes += [*batches.routes(), *docs.routes()]
     return with_document(routes, service)

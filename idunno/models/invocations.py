@@ -7,7 +7,14 @@ from typing import Final
 
 import msgspec
 
+from idunno.models import options
+
 _ERROR: Final = re.compile(r"MLflow responds (\d{3}) ?([A-Z_]*): ")
+
+
+def encode_options(content_type: str) -> bytes:
+    """The options of a body that MLflow's own code is to read."""
+    return options.encode(options.Options(invocation=content_type))
 
 
 def encode_response(body: str) -> bytes:

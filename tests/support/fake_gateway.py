@@ -14,8 +14,8 @@ from idunno.gateway.http.memory import Memory
 from idunno.gateway.http.router import Router
 from idunno.gateway.http.site import Site
 from idunno.gateway.inference.service import InferenceService
+from idunno.gateway.reader_process import read_here
 from idunno.gateway.server import own_routes
-from idunno.plugins.protocols.oip.routes import read_here
 from tests.support.fake_models import FakePredictions
 from tests.unit.gateway.transport import Client
 

@@ -70,6 +70,15 @@ async def put_model(
         raise
 
 
+def without_settings(files: Sequence[FileVersion]) -> list[FileVersion]:
+    """A version's files, except those that a deploy of a single file may store with it."""
+    from idunno.models import model_toml
+    from idunno.models.kinds.files import REQUIREMENTS
+    from idunno.models.kinds.folders import ENTRY
+
+    return [file for file in files if file.path not in (ENTRY, REQUIREMENTS, model_toml.NAME)]
+
+
 async def discard_model(client: Base, files: Sequence[FileVersion], error: IdunnoError) -> None:
     """Delete a model's files after `error` refused its deploy."""
     await several((0, partial(discard, client, file.name, error)) for file in files)

@@ -93,6 +93,10 @@ class Http2Connection[S: Stream](asyncio.Protocol):
     def _on_draining(self) -> None:
         """No more streams are taken. End those that would never end."""
 
+    def forgive_reset(self) -> None:
+        """A stream that was cancelled for a good reason counts as if it had got a response."""
+        self.h2.earn(RESPONSE_CREDIT)
+
     # -- called by the transport -------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:

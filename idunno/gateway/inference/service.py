@@ -55,7 +55,7 @@ from idunno.gateway.inference.core.route_table import RouteTable
 from idunno.gateway.inference.core.stats import Counts, RequestStats
 from idunno.ipc.inference import Step
 from idunno.models.openai import PREDICT
-from idunno.scheduler.api.applications import Application
+from idunno.scheduler.api.applications import Application, Stage
 from idunno.scheduler.api.calls import Streaming
 from idunno.scheduler.state.printed_lines import without_lines
 
@@ -99,6 +99,13 @@ class ModelEndpoint:
         is_application = self.plan is not None and not self.plan.application.trial
         signatures = [route.signature for route in (self.route, *self.route.others)]
         return not is_application and any(one is None or one.streams for one in signatures)
+
+    def with_stages(self, stages: list[Stage]) -> ModelEndpoint:
+        """This application with other stages, for one request. It counts in the same statistics."""
+        assert self.plan is not None
+        plan = Plan(msgspec.structs.replace(self.plan.application, stages=stages))
+        plan.stats = self.plan.stats
+        return ModelEndpoint(self.route, self.stats, self.breaker, plan)
 
     def count_refusal(self, error: IdunnoError) -> None:
         """Count a request that is refused before it becomes a ClientRequest."""

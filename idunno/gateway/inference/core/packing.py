@@ -6,13 +6,16 @@ from __future__ import annotations
 
 import re
 import struct
+from collections.abc import Sequence
 from itertools import chain
 from typing import Annotated, Any, Final
 
 import msgspec
 
 from idunno.gateway.inference.core.request import ROWS_MAX, ModelRoute, PackedRows
+from idunno.inputs.common.column_matching import column_spec, fold_name
 from idunno.inputs.common.shapes import Shape, fitted, is_one_row
+from idunno.models.options import typed_kind
 from idunno.models.results import CODES
 from idunno.models.signature import Signature, TensorSpec, row_size
 
@@ -99,3 +102,11 @@ def packer(route: ModelRoute) -> Packer | None:
 def is_packable(signature: Signature) -> bool:
     """Whether each input has numeric rows of a fixed size."""
     return all(one.type in STRUCT_CODES and one.batch_axis is not None and row_size(one) for one in signature.inputs)
+
+
+def typed_json_kind(signature: Signature, tensors: Sequence[tuple[str, str]]) -> str:
+    """The kind of a JSON body that was made of tensors with these names and types. It tells the
+    input readers the type of each of the model's columns."""
+    types = {fold_name(name): type_ for name, type_ in tensors}
+    names = column_spec(signature).names if len(tensors) > 1 else ()
+    return typed_kind("json", [types.get(fold_name(name), "") for name in names] or [type_ for _, type_ in tensors])

@@ -50,6 +50,11 @@ class _Family:
         self.add(sum(counts), labels, "_count")
 
 
+def single(name: str, kind: str, help_: str, value: float) -> Metric:
+    """A metric without labels."""
+    return Metric(name, kind, help_, [({}, value)])
+
+
 def respond(request: Request, models: Iterable[Counts], of_node: Iterable[Metric] = ()) -> None:
     """Raises InvalidArgument."""
     triton = of_query(request.target).get("triton", "true")

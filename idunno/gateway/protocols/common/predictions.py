@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
@@ -33,6 +34,9 @@ PREFER: Final = b"prefer"
 EVENT_STREAM: Final = b"text/event-stream"
 UNBUFFERED: Final = b"cache-control: no-store\r\nx-accel-buffering: no\r\n"
 """Proxies such as nginx would hold the events back."""
+
+type ReadLarge = Callable[[ModelRoute, bytes, int | None], Awaitable[tuple[bytes, PackedRows | Body]]]
+"""Parses a large request without blocking the others (reader_process.py)."""
 
 
 class HttpPrediction(ClientRequest):
@@ -132,6 +136,10 @@ class HttpPrediction(ClientRequest):
     def refuse(self, error: IdunnoError) -> None:
         if self.number:
             self.request.id_header = self.service.history.header % self.number
+        self.write_error(error)
+
+    def write_error(self, error: IdunnoError) -> None:
+        """By default in the form of the address."""
         self.request.refuse(error)
 
     def target(self) -> Target:

@@ -21,7 +21,7 @@ from idunno.base.errors import Conflict, IdunnoError, NotFound, NotReady
 from idunno.gateway.http import forms
 from idunno.gateway.http.request import JSON, TEXT, Request
 from idunno.gateway.http.router import FOR_CALLERS, FOR_PREDICT, HttpRoute
-from idunno.gateway.inference.core.calls import Answered
+from idunno.gateway.inference.core.calls import Answered, OpenCall
 from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common.predictions import HttpPrediction, wait_for_signature
@@ -210,6 +210,11 @@ class ApiCall(HttpPrediction):
         if "/" in name and any(_repository(other) != name.lower() for other in route.others):
             self.version = route.version  # a canary from another repository is not what was asked for
         self.service.call(self, self.api)
+
+    def abort(self, error: IdunnoError) -> None:
+        """End a call that has sent a chunk, as if the model had failed."""
+        assert isinstance(self.operation, OpenCall)
+        self.operation.finish(error)
 
     def begin(self, first_event: bytes) -> bool:
         """Returns whether the client is still there."""

@@ -10,26 +10,26 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.aliases import DEFAULT, ECHO
-from idunno.base.errors import IdunnoError, InvalidArgument, NotReady
-from idunno.base.structs import decode_json
-from idunno.features.durable.routes import location
-from idunno.gateway.access.clients import UserClients
-from idunno.gateway.applications.core.runs import ApplicationResponse
-from idunno.gateway.control.node_api import STOP_NODE
-from idunno.gateway.http import request as requests
-from idunno.gateway.http.errors import MethodNotAllowed, NoRoute
-from idunno.gateway.http.request import TEXT, Request
-from idunno.gateway.http.router import FOR_PREDICT, HttpRoute
-from idunno.gateway.inference.core.request import Body, Outputs
-from idunno.gateway.inference.service import InferenceService, ModelEndpoint
-from idunno.gateway.protocols.common.predictions import HttpPrediction
-from idunno.wire.calls import Empty, Role
-from idunno.wire.http_keys import Rights
+from idunno.plugins.protocols.interface.cluster import aliases, stop_node
+from idunno.plugins.protocols.interface.data import Body, IdunnoError, InvalidArgument, NotReady, Outputs
+from idunno.plugins.protocols.interface.serving import (
+    FOR_PREDICT,
+    TEXT,
+    ApplicationResponse,
+    Gateway,
+    HttpPrediction,
+    HttpRoute,
+    MethodNotAllowed,
+    ModelEndpoint,
+    NoRoute,
+    Protocol,
+    Request,
+    Role,
+    usual_refusal,
+)
+from idunno.plugins.protocols.json_values import decode_json
 
 log = logging.getLogger("idunno.gateway")
-
-STOP_S: Final = 5.0
 
 
 class Refused(InvalidArgument):
@@ -44,49 +44,50 @@ class _Control(msgspec.Struct):
     cmd: str
 
 
-def routes(service: InferenceService, clients: UserClients) -> Iterator[HttpRoute]:
+def routes(gateway: Gateway) -> Iterator[HttpRoute]:
     for method in ("GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"):
         yield HttpRoute(
             method, "/", lambda request: request.respond(b"Hello from Boat API", kind=TEXT), Role.ANYONE, early=True
         )
-    yield HttpRoute("GET", "/status", clients.action(partial(_status, clients=clients)), Role.READER, early=True)
-    yield HttpRoute("POST", "/predict", partial(_predict, service=service), Role.USER, allow=FOR_PREDICT)
-    yield HttpRoute("POST", "/control", clients.action(partial(_control, clients=clients)), Role.ADMIN, early=True)
+    yield HttpRoute("GET", "/status", gateway.action(partial(_status, gateway=gateway)), Role.READER, early=True)
+    yield HttpRoute("POST", "/predict", partial(_predict, gateway=gateway), Role.USER, allow=FOR_PREDICT)
+    yield HttpRoute("POST", "/control", gateway.action(partial(_control, gateway=gateway)), Role.ADMIN, early=True)
 
 
 def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
-    return (400, b"", TEXT) if isinstance(error, (Refused, NoRoute, MethodNotAllowed)) else requests.refusal(error)
+    return (400, b"", TEXT) if isinstance(error, (Refused, NoRoute, MethodNotAllowed)) else usual_refusal(error)
 
 
-async def _status(request: Request, clients: UserClients) -> None:
-    async with clients.as_reader() as cluster:
+async def _status(request: Request, gateway: Gateway) -> None:
+    async with gateway.as_reader() as cluster:
         status = await cluster.status()
     request.respond_json({"is_leader": status.scheduler == status.node})
 
 
-async def _control(request: Request, clients: UserClients) -> None:
+async def _control(request: Request, gateway: Gateway) -> None:
     command = decode_json(request.body, _Control, Refused).cmd
     if command != "exit":
         raise Refused("the only command is exit")
-    async with clients.cluster(request) as cluster:
-        await cluster.session.call(STOP_NODE, Empty(), timeout_s=STOP_S)
+    async with gateway.as_caller(request) as cluster:
+        await stop_node(cluster)
         request.respond(b"", kind=TEXT)
 
 
-def _predict(request: Request, service: InferenceService) -> None:
+def _predict(request: Request, gateway: Gateway) -> None:
     if not request.body:
         raise Refused("the request has no body")
-    _Prediction(service, request, _default_endpoint(service, request.rights), _row(request.body)).submit()
+    _Prediction(gateway.service, request, _default_endpoint(gateway, request), _row(request.body)).submit()
 
 
-def _default_endpoint(service: InferenceService, rights: Rights) -> ModelEndpoint:
-    if not rights.visible((DEFAULT, ECHO)):
+def _default_endpoint(gateway: Gateway, request: Request) -> ModelEndpoint:
+    rights, names = request.rights, (aliases.DEFAULT, aliases.ECHO)
+    if not rights.visible(names):
         raise rights.refusal()
-    service.check_alias(DEFAULT, ECHO)
-    for name in (DEFAULT, ECHO):
-        if name in service.applications.plans or name in service.backend.routes:
-            return service.resolve(name)
-    service.check_caught_up()
+    gateway.check_alias(*names)
+    for name in names:
+        if name in gateway.applications or name in gateway.models:
+            return gateway.resolve(name)
+    gateway.check_caught_up()
     raise NotReady("no application or model is called default or echo: try `idunno deploy echo example:echo`")
 
 
@@ -114,4 +115,7 @@ class _Prediction(HttpPrediction):
         body = msgspec.json.encode(fields)
         # Boat logs the output. Our logs hold no responses, so this only names the job.
         log.info("query answered", extra={"query_id": outputs.number, "job": outputs.job})
-        self.request.respond(body, headers=b"content-" + location(outputs.job))
+        self.request.respond(body, headers=b"content-location: /jobs/%b\r\n" % outputs.job.encode())
+
+
+PROTOCOL: Final = Protocol(routes, refusal)

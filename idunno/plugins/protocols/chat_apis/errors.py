@@ -8,13 +8,10 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.errors import IdunnoError, NotFound
-from idunno.gateway.http.errors import NoRoute
-from idunno.gateway.http.request import Request
-from idunno.gateway.protocols.openai import errors as openai_errors
-from idunno.models.openai import TOO_LONG, ApiError
 from idunno.plugins.protocols.chat_apis.core.message_writer import error_body
 from idunno.plugins.protocols.chat_apis.core.requests import STATELESS
+from idunno.plugins.protocols.interface.data import ApiError, IdunnoError, NotFound, openai
+from idunno.plugins.protocols.interface.serving import NoRoute, Request, openai_errors
 
 _NOT_SERVED: Final = {
     "/v1/responses/input_tokens": "use /v1/messages/count_tokens",
@@ -45,7 +42,7 @@ def reworded(error: IdunnoError, fields: Mapping[str, str]) -> IdunnoError:
     if not isinstance(error, ApiError):
         return error
     message, code = str(error), error.api_code
-    if code == "context_length_exceeded" or TOO_LONG.search(message):
+    if code == "context_length_exceeded" or openai.TOO_LONG.search(message):
         # Agents shorten their conversation at these words, or at this code.
         message, code = f"prompt is too long: {message}", "context_length_exceeded"
     message = message.replace("response_format", fields["response_format"])
@@ -54,5 +51,5 @@ def reworded(error: IdunnoError, fields: Mapping[str, str]) -> IdunnoError:
 
 def tokens_in(error: IdunnoError) -> int:
     """The length of a prompt that was refused as too long, or 0 if the error does not state it."""
-    match = TOO_LONG.search(str(error)) and _PROMPT_TOKENS.search(str(error))
+    match = openai.TOO_LONG.search(str(error)) and _PROMPT_TOKENS.search(str(error))
     return int(match[1]) if match else 0

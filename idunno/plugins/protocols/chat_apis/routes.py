@@ -17,25 +17,32 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.errors import IdunnoError, TooLarge
-from idunno.base.text import join_notes
-from idunno.gateway.http.request import JSON, Request
-from idunno.gateway.http.router import FOR_PREDICT, HttpRoute
-from idunno.gateway.inference.core.calls import Answered, OpenCall
-from idunno.gateway.inference.core.request import Outputs
-from idunno.gateway.inference.service import InferenceService, ModelEndpoint
-from idunno.gateway.protocols.common.notes import set_note
-from idunno.gateway.protocols.common.predictions import wait_for_signature
-from idunno.gateway.protocols.openai.routes import BOM, ApiCall, ChatCall, model_in, resolve
-from idunno.ipc.calls import Ending, Opening
-from idunno.models.openai import CHAT, COUNT_ONLY, COUNT_TOKENS, MESSAGES, RESPONSES, ApiError
 from idunno.plugins.protocols.chat_apis import errors
 from idunno.plugins.protocols.chat_apis.core import messages, responses
 from idunno.plugins.protocols.chat_apis.core.answers import Events, Writer
 from idunno.plugins.protocols.chat_apis.core.message_writer import MessageWriter
 from idunno.plugins.protocols.chat_apis.core.requests import Json, read
 from idunno.plugins.protocols.chat_apis.core.response_writer import ResponseWriter
-from idunno.wire.calls import Role
+from idunno.plugins.protocols.interface.data import ApiError, IdunnoError, Outputs, TooLarge, join_notes, openai
+from idunno.plugins.protocols.interface.serving import (
+    BOM,
+    FOR_PREDICT,
+    JSON,
+    Answered,
+    ApiCall,
+    ChatCall,
+    Ending,
+    Gateway,
+    HttpRoute,
+    ModelEndpoint,
+    Opening,
+    Protocol,
+    Request,
+    Role,
+    model_in,
+    set_note,
+    wait_for_signature,
+)
 
 BODY_BYTES_MAX: Final = 32 * 2**20
 BRACKETS_MAX: Final = 50_000
@@ -44,16 +51,16 @@ COMMAS_MAX: Final = 500_000
 _RESPONSES_FIELDS: Final = {"messages": "input", "response_format": "text.format", "max_tokens": "max_output_tokens"}
 _MESSAGES_FIELDS: Final = {"response_format": "output_config.format"}
 
-Translate = Callable[[InferenceService, Request, ModelEndpoint, Json], ApiCall]
+Translate = Callable[[Gateway, Request, ModelEndpoint, Json], ApiCall]
 
 
-def routes(service: InferenceService) -> Iterator[HttpRoute]:
-    for path, translate in ((RESPONSES, _response), (MESSAGES, _message), (COUNT_TOKENS, _count)):
-        action = partial(_serve, service=service, translate=translate)
+def routes(gateway: Gateway) -> Iterator[HttpRoute]:
+    for path, translate in ((openai.RESPONSES, _response), (openai.MESSAGES, _message), (openai.COUNT_TOKENS, _count)):
+        action = partial(_serve, gateway=gateway, translate=translate)
         yield HttpRoute("POST", f"/v1/{path}", action, Role.USER, allow=FOR_PREDICT)
 
 
-def _serve(request: Request, service: InferenceService, translate: Translate) -> None:
+def _serve(request: Request, gateway: Gateway, translate: Translate) -> None:
     data = request.body.removeprefix(BOM)
     if (
         len(data) > BODY_BYTES_MAX
@@ -65,11 +72,11 @@ def _serve(request: Request, service: InferenceService, translate: Translate) ->
             f"{COMMAS_MAX:,} commas: shorten the conversation, or use /v1/chat/completions"
         )
     name = model_in(data)
-    endpoint = resolve(service, name, request.user, request.rights)
+    endpoint = gateway.resolve_as_openai(request, name)
     if endpoint.route.signature_pending:
-        return wait_for_signature(request, partial(_serve, service=service, translate=translate))
+        return wait_for_signature(request, partial(_serve, gateway=gateway, translate=translate))
     try:
-        call = translate(service, request, endpoint, msgspec.json.decode(data))
+        call = translate(gateway, request, endpoint, msgspec.json.decode(data))
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise ApiError(f"the body is not valid JSON: {error}") from error
     except IdunnoError as error:
@@ -78,29 +85,29 @@ def _serve(request: Request, service: InferenceService, translate: Translate) ->
     return call.start(name)
 
 
-def _response(service: InferenceService, request: Request, endpoint: ModelEndpoint, body: Json) -> ApiCall:
+def _response(gateway: Gateway, request: Request, endpoint: ModelEndpoint, body: Json) -> ApiCall:
     asked = read(body, responses.ResponsesRequest)
     chat = responses.to_chat(body, asked)
     writer = ResponseWriter(body, asked, secrets.token_hex(12), int(time.time()))
-    return _Translated(service, request, endpoint, chat, writer, _RESPONSES_FIELDS)
+    return _Translated(gateway, request, endpoint, chat, writer, _RESPONSES_FIELDS)
 
 
-def _message(service: InferenceService, request: Request, endpoint: ModelEndpoint, body: Json) -> ApiCall:
+def _message(gateway: Gateway, request: Request, endpoint: ModelEndpoint, body: Json) -> ApiCall:
     asked = read(body, messages.MessagesRequest)
     chat = messages.to_chat(body, asked, is_gguf=_is_gguf(endpoint))
     if messages.has_prefill(chat) and endpoint.route.state == "deployed" and not _is_gguf(endpoint):
         # Some servers continue it, some repeat it first, and some begin a new message.
         raise ApiError("assistant prefill is supported only for GGUF models: end with a message of the user")
     writer = MessageWriter(asked, secrets.token_hex(12))
-    return _Translated(service, request, endpoint, chat, writer, _MESSAGES_FIELDS)
+    return _Translated(gateway, request, endpoint, chat, writer, _MESSAGES_FIELDS)
 
 
-def _count(service: InferenceService, request: Request, endpoint: ModelEndpoint, body: Json) -> ApiCall:
+def _count(gateway: Gateway, request: Request, endpoint: ModelEndpoint, body: Json) -> ApiCall:
     asked = read(body | {"max_tokens": 1, "stream": False, "stop_sequences": []}, messages.MessagesRequest)
     chat = messages.to_chat(body, asked, is_gguf=_is_gguf(endpoint))
     if _is_gguf(endpoint):
-        chat[COUNT_ONLY] = True
-    return _Count(service, request, endpoint, _opening(chat), CHAT)
+        chat[openai.COUNT_ONLY] = True
+    return _Count(gateway.service, request, endpoint, _opening(chat), openai.CHAT)
 
 
 def _is_gguf(endpoint: ModelEndpoint) -> bool:
@@ -123,14 +130,14 @@ class _Translated(ChatCall):
 
     def __init__(
         self,
-        service: InferenceService,
+        gateway: Gateway,
         request: Request,
         endpoint: ModelEndpoint,
         chat: Json,
         writer: Writer,
         fields: Mapping[str, str],
     ) -> None:
-        super().__init__(service, request, endpoint, _opening(chat), streams="stream" in chat)
+        super().__init__(gateway.service, request, endpoint, _opening(chat), streams="stream" in chat)
         self._writer, self._fields = writer, fields
 
     def ping(self) -> None:
@@ -140,8 +147,7 @@ class _Translated(ChatCall):
         try:
             return self._send(self._writer.feed(value), value)
         except ApiError as error:
-            assert isinstance(self.operation, OpenCall)
-            self.operation.finish(error)
+            self.abort(error)
             return False
 
     def done(self, outputs: Outputs) -> None:
@@ -197,3 +203,6 @@ class _Count(ApiCall):
         if not outputs.ending.prompt_tokens:
             return self.refuse(ApiError(f"count_tokens is not supported for {self.model}: its server reports no usage"))
         return _respond(self.request, {"input_tokens": outputs.ending.prompt_tokens}, outputs.version)
+
+
+PROTOCOL: Final = Protocol(routes, openai_refusal=errors.refusal)

@@ -22,27 +22,27 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from idunno.base.aliases import CLIPPER_MODEL
-from idunno.base.errors import Conflict, DecodeError, InvalidArgument, ModelFailed, NotFound, PermissionDenied
-from idunno.base.ids import check_label
-from idunno.base.structs import json_or_text
-from idunno.gateway.access.clients import UserClients, folder_of
-from idunno.gateway.http.forms import fields
-from idunno.gateway.http.request import Request
-from idunno.gateway.http.router import HttpRoute, liveness
-from idunno.gateway.protocols.common.owners import noting_new_owner
-from idunno.scheduler.api.applications import Application, Stage, Variant
-from idunno.wire.calls import Role
+from idunno.plugins.protocols.interface.cluster import Application, Stage, Variant, aliases, check_label, roll_back
+from idunno.plugins.protocols.interface.data import (
+    Conflict,
+    DecodeError,
+    InvalidArgument,
+    ModelFailed,
+    NotFound,
+    PermissionDenied,
+)
+from idunno.plugins.protocols.interface.serving import Gateway, HttpRoute, Request, Role, folder_of, forms, liveness
+from idunno.plugins.protocols.json_values import json_or_text
 
 if TYPE_CHECKING:
-    from idunno.client.api import Cluster
+    from idunno.plugins.protocols.interface.cluster import Cluster
 
 
 # The labels of an application: its default as the client wrote it, and its model.
 DEFAULT, LINK = "clipper-default", "clipper-link"
 # The labels of a version. It is registered once it has CONTAINER. NUMBER is idunno's version, and
 # UPLOADED marks one that a ContainerManager uploaded.
-MODEL, VERSION, CONTAINER, LABELS = CLIPPER_MODEL, "clipper-version", "clipper-container", "clipper-labels"
+MODEL, VERSION, CONTAINER, LABELS = aliases.CLIPPER_MODEL, "clipper-version", "clipper-container", "clipper-labels"
 CURRENT, NUMBER, UPLOADED = "clipper-current", "clipper-number", "clipper-uploaded"
 
 INPUT_TYPES: Final = {
@@ -89,8 +89,8 @@ def is_version(application: Application) -> bool:
 
 
 class Admin:
-    def __init__(self, clients: UserClients) -> None:
-        self._clients = clients
+    def __init__(self, gateway: Gateway) -> None:
+        self._gateway = gateway
 
     def routes(self) -> Iterator[HttpRoute]:
         yield liveness("/admin/ping", lambda request: request.respond(b"PONG"))
@@ -108,8 +108,8 @@ class Admin:
 
     def _route(self, work: Callable[[_Call], Awaitable[Any]], role: Role) -> HttpRoute:
         async def serve(request: Request) -> None:
-            clients = self._clients
-            async with clients.as_viewer(request) if role is Role.READER else clients.cluster(request) as cluster:
+            gateway = self._gateway
+            async with gateway.as_viewer(request) if role is Role.READER else gateway.as_caller(request) as cluster:
                 try:
                     found = await work(await _Call.of(request, cluster))
                 except (InvalidArgument, DecodeError, NotFound, Conflict, ModelFailed) as error:
@@ -117,7 +117,7 @@ class Admin:
             if not request.is_over:
                 request.respond(found.encode() if isinstance(found, str) else msgspec.json.encode(found))
 
-        return HttpRoute("POST", f"/admin/{work.__name__}", self._clients.action(serve), role)
+        return HttpRoute("POST", f"/admin/{work.__name__}", self._gateway.action(serve), role)
 
 
 class _Call:
@@ -133,7 +133,7 @@ class _Call:
         """A form has the JSON in its field `request`, and each file under its path."""
         body, kind, files = request.body, request.headers.get(b"content-type", b""), {}
         if kind.lower().startswith(b"multipart/form-data"):
-            found = await asyncio.to_thread(fields, body, kind)
+            found = await asyncio.to_thread(forms.fields, body, kind)
             files = {field.name: field.content for field in found if field.is_file}
             body = next((field.content for field in found if field.name == "request" and not field.is_file), b"")
         try:
@@ -399,8 +399,7 @@ class _Call:
     async def _make_current(self, version: Application) -> None:
         model = version.labels[MODEL]
         if version.stages and (await self._cluster.model(model)).version != int(version.labels[NUMBER]):
-            async with noting_new_owner(self._request, self._cluster, model):
-                await self._cluster.rollback(model, int(version.labels[NUMBER]))
+            await roll_back(self._request, self._cluster, model, int(version.labels[NUMBER]))
         await self._put(version, {CURRENT: "yes"}, version.stages)
         for other in self._versions(model):
             if other.name != version.name and CURRENT in other.labels:

@@ -11,19 +11,25 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.base.errors import IdunnoError, InvalidArgument, NotFound
-from idunno.base.structs import decode_json, json_or_text
-from idunno.gateway.access.clients import UserClients
-from idunno.gateway.applications.core.plans import Plan
-from idunno.gateway.applications.core.runs import ApplicationResponse
-from idunno.gateway.http.request import JSON, Request
-from idunno.gateway.http.router import FOR_FEEDBACK, FOR_METRICS, FOR_PREDICT, HttpRoute
-from idunno.gateway.inference.core.request import Body, Outputs
-from idunno.gateway.inference.service import InferenceService, ModelEndpoint
-from idunno.gateway.protocols.common.predictions import HttpPrediction
 from idunno.plugins.protocols.clipper.admin import LINK, MODEL, Admin, Refused, is_version, version_name
 from idunno.plugins.protocols.clipper.meters import Meter
-from idunno.wire.calls import Role
+from idunno.plugins.protocols.interface.cluster import Application
+from idunno.plugins.protocols.interface.data import Body, IdunnoError, InvalidArgument, NotFound, Outputs
+from idunno.plugins.protocols.interface.serving import (
+    FOR_FEEDBACK,
+    FOR_METRICS,
+    FOR_PREDICT,
+    JSON,
+    ApplicationResponse,
+    Gateway,
+    HttpPrediction,
+    HttpRoute,
+    ModelEndpoint,
+    Protocol,
+    Request,
+    Role,
+)
+from idunno.plugins.protocols.json_values import decode_json, json_or_text
 
 LATE: Final = "Failed to retrieve a prediction response within the specified latency SLO"
 UNAVAILABLE: Final = "No connected models found for query"
@@ -59,9 +65,9 @@ class _Feedback(msgspec.Struct):
     label: float
 
 
-def routes(service: InferenceService, clients: UserClients) -> Iterator[HttpRoute]:
-    queries = Queries(service)
-    yield from Admin(clients).routes()
+def routes(gateway: Gateway) -> Iterator[HttpRoute]:
+    queries = Queries(gateway)
+    yield from Admin(gateway).routes()
     yield HttpRoute("GET", "/metrics", queries.metrics, Role.READER, early=True, allow=FOR_METRICS)
     yield HttpRoute("POST", "/{name}/predict", queries.predict, Role.USER, allow=FOR_PREDICT)
     yield HttpRoute("POST", "/{name}/update", queries.update, Role.USER, allow=FOR_FEEDBACK)
@@ -75,39 +81,37 @@ def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
 
 
 class Queries:
-    def __init__(self, service: InferenceService) -> None:
-        self._service, self._ids, self._began = service, itertools.count(), service.clock()
+    def __init__(self, gateway: Gateway) -> None:
+        self._gateway, self._ids, self._began = gateway, itertools.count(), gateway.clock()
         self._total, self._meters = Meter(self._began), dict[str, Meter]()
 
     def predict(self, request: Request, name: str) -> None:
-        endpoint, plan = self._application(request, name)
+        endpoint, application = self._application(request, name)
         query = _read(request.body, _Query)
         inputs = [query.input] if len(query.input) else query.input_batch
         if not inputs:
             raise JsonError("JSON object does not have required keys input or input_batch")
         if query.version is not None:
-            if linked := plan.application.labels.get(LINK):  # its stages replace the application's
+            if linked := application.labels.get(LINK):  # its stages replace the application's
                 request.rights.check(version_name(linked, query.version[:200]))
-            endpoint = ModelEndpoint(
-                endpoint.route, endpoint.stats, endpoint.breaker, self._of_version(plan, query.version)
-            )
-        prediction = _Prediction(self._service, request, endpoint, _body(inputs, plan.application.input_type))
-        if query.version is not None and plan.application.labels.get(LINK) and prediction.is_durable():
-            prediction.model = self._version_for_job(plan, query.version)
+            endpoint = self._of_version(endpoint, application, query.version)
+        prediction = _Prediction(self._gateway.service, request, endpoint, _body(inputs, application.input_type))
+        if query.version is not None and application.labels.get(LINK) and prediction.is_durable():
+            prediction.model = self._version_for_job(application, query.version)
         prediction.ids = [next(self._ids) for _ in inputs]
         prediction.meters = self._total, self._meter(name)
         prediction.submit()
 
     def update(self, request: Request, name: str) -> None:
         """Clipper takes feedback and learns nothing from it, and so does this."""
-        _, plan = self._application(request, name)
-        _body([_read(request.body, _Feedback).input], plan.application.input_type)
+        _, application = self._application(request, name)
+        _body([_read(request.body, _Feedback).input], application.input_type)
         request.respond(b"Feedback received? 1")
 
     def metrics(self, request: Request) -> None:
         """The metrics of the requests that came to this address. Every value is a string."""
-        now, unit = self._service.clock(), {"unit": "events per second"}
-        plans, unused = self._service.applications.plans, Meter(self._began)
+        now, unit = self._gateway.clock(), {"unit": "events per second"}
+        plans, unused = self._gateway.applications, Meter(self._began)
         names = request.rights.visible(name for name, plan in plans.items() if not is_version(plan.application))
         meters = {f"app:{name}": self._meters.get(name, unused) for name in names}
         groups: dict[str, Any] = {
@@ -131,38 +135,36 @@ class Queries:
 
     def _meter(self, name: str) -> Meter:
         if name not in self._meters:
-            for gone in self._meters.keys() - self._service.applications.plans.keys():
+            for gone in self._meters.keys() - self._gateway.applications.keys():
                 del self._meters[gone]
             self._meters[name] = Meter(self._began)
         return self._meters[name]
 
-    def _application(self, request: Request, name: str) -> tuple[ModelEndpoint, Plan]:
+    def _application(self, request: Request, name: str) -> tuple[ModelEndpoint, Application]:
         request.rights.check(name)
-        plan = self._service.applications.plans.get(name)
+        plan = self._gateway.applications.get(name)
         if plan is None:
-            self._service.check_caught_up()
+            self._gateway.check_caught_up()
             raise NotFound(f"No application with name '{name[:80]}' exists.")
-        return self._service.resolve(name), plan
+        return self._gateway.resolve(name), plan.application
 
-    def _version_for_job(self, plan: Plan, version: str) -> str:
+    def _version_for_job(self, application: Application, version: str) -> str:
         """The name of the version, because a job keeps only a name. Anyone may have made a version
         without a container, and could give it a stage while the job waits."""
-        found = self._service.applications.plans[version_name(plan.application.labels[LINK], version)].application
-        if not found.stages and found.owner != plan.application.owner:
+        found = self._gateway.applications[version_name(application.labels[LINK], version)].application
+        if not found.stages and found.owner != application.owner:
             raise InvalidArgument(f"Requested version: {version[:80]} has no container, and belongs to {found.owner}")
         return found.name
 
-    def _of_version(self, plan: Plan, version: str) -> Plan:
+    def _of_version(self, endpoint: ModelEndpoint, application: Application, version: str) -> ModelEndpoint:
         """The application, with that version in place of the current one."""
-        model = plan.application.labels.get(LINK, "")
-        found = self._service.applications.plans.get(version_name(model, version))
+        model = application.labels.get(LINK, "")
+        found = self._gateway.applications.get(version_name(model, version))
         if model and (found is None or not is_version(found.application) or found.application.labels[MODEL] != model):
             raise InvalidArgument(f"Requested version: {version[:80]} does not exist for model: {model}")
         if found is None:
-            return plan
-        changed = Plan(msgspec.structs.replace(plan.application, stages=found.application.stages))
-        changed.stats = plan.stats
-        return changed
+            return ModelEndpoint(endpoint.route, endpoint.stats, endpoint.breaker, endpoint.plan)
+        return endpoint.with_stages(found.application.stages)
 
 
 class _Prediction(HttpPrediction):
@@ -207,3 +209,6 @@ def _body(inputs: Iterable[msgspec.Raw], input_type: str) -> Body:
     if input_type == "bytes":
         values = [{"b64": base64.b64encode(value).decode()} for value in values]
     return Body(msgspec.json.encode(values), "json")
+
+
+PROTOCOL: Final = Protocol(routes, refusal)

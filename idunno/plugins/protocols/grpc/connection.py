@@ -15,7 +15,8 @@ from urllib.parse import quote
 
 from h2.settings import SettingCodes
 
-from idunno.base.errors import (
+from idunno.plugins.protocols.grpc.messages import CALLS, INFERENCE, SERVICES
+from idunno.plugins.protocols.interface.data import (
     DeadlineExceeded,
     DecodeError,
     Exhausted,
@@ -24,15 +25,15 @@ from idunno.base.errors import (
     NotReady,
     TooLarge,
 )
-from idunno.gateway.http import config
-from idunno.gateway.http.connection import Connection
-from idunno.gateway.http.errors import Unsupported
-from idunno.gateway.http.intake import next_deadline, too_slow
-from idunno.gateway.http.request import Request
-from idunno.gateway.http.site import Site
-from idunno.gateway.http2.connection import WINDOW_BYTES, Http2Connection
-from idunno.gateway.http2.frames import RESPONSE_CREDIT
-from idunno.plugins.protocols.grpc.messages import CALLS, INFERENCE, SERVICES
+from idunno.plugins.protocols.interface.http2 import (
+    WINDOW_BYTES,
+    Http2Connection,
+    Site,
+    config,
+    next_deadline,
+    too_slow,
+)
+from idunno.plugins.protocols.interface.serving import Request, Unsupported
 
 STATUSES: Final = {400: 3, 401: 16, 403: 7, 404: 5, 408: 4, 409: 10, 413: 8, 429: 8, 501: 12, 503: 14, 504: 4}
 """gRPC status by HTTP status. Any other is INTERNAL."""
@@ -64,7 +65,7 @@ class Call(Request):
     )
 
     def __init__(self, connection: GrpcConnection, number: int, site: Site) -> None:
-        super().__init__(cast(Connection, connection), site.memory.common.small, site.clock())
+        super().__init__(cast(Any, connection), site.memory.common.small, site.clock())
         self.number, self.since = number, site.now
         self.read_by = site.now + config.PAUSE_S  # the deadline for more of its requests
         self.deadline = math.inf  # by the site's clock
@@ -144,7 +145,7 @@ class GrpcConnection(Http2Connection[Call]):
     def _on_closed(self, stream: Call) -> None:
         stream.account.free(stream.size)
         if not stream.is_over and self.site.clock() - stream.began > RAPID_RESET_S:
-            self.h2.earn(RESPONSE_CREDIT)
+            self.forgive_reset()
         if stream.on_disconnect is not None and not stream.is_over:
             stream.on_disconnect()
         stream.on_disconnect, stream.on_drain, stream.response = None, None, b""

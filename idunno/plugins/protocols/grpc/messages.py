@@ -10,10 +10,8 @@ from typing import Any, Final
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from google.protobuf.message import DecodeError as ProtobufError
 
-from idunno.base.errors import DecodeError
-from idunno.gateway.http.request import Request
-from idunno.gateway.http.router import HttpRoute
-from idunno.wire.calls import Role
+from idunno.plugins.protocols.interface.data import DecodeError
+from idunno.plugins.protocols.interface.serving import HttpRoute, Request, Role
 
 type Serve = Callable[[Request, Any], None]
 """Takes the request and its message."""

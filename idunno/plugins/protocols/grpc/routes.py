@@ -10,21 +10,25 @@ from typing import Any, Final, cast
 import msgspec
 from google.protobuf import json_format
 
-from idunno.base.errors import InvalidArgument, TooLarge
-from idunno.gateway.access.clients import UserClients
-from idunno.gateway.http.request import Request
-from idunno.gateway.http.router import FOR_CALLERS, FOR_PREDICT, Action, HttpRoute
-from idunno.gateway.inference.core.request import DEADLINE_MAX_S, Outputs
-from idunno.gateway.inference.service import InferenceService
 from idunno.plugins.protocols.grpc import standard
-from idunno.plugins.protocols.grpc.connection import Call
+from idunno.plugins.protocols.grpc.connection import Call, GrpcConnection
 from idunno.plugins.protocols.grpc.messages import CALLS, INFERENCE, MESSAGES, Serve, route
+from idunno.plugins.protocols.interface.data import DEADLINE_MAX_S, InvalidArgument, Outputs, TooLarge
+from idunno.plugins.protocols.interface.serving import (
+    FOR_CALLERS,
+    FOR_PREDICT,
+    Action,
+    Gateway,
+    HttpRoute,
+    Protocol,
+    Request,
+    Role,
+    Streaming,
+)
 from idunno.plugins.protocols.oip.core.requests import AXES_MAX, ITEM_CODES, LENGTH, OUTPUTS_MAX, TYPES, datatype
 from idunno.plugins.protocols.oip.core.responses import Writer, raw_bytes
 from idunno.plugins.protocols.oip.repository import Repository
-from idunno.plugins.protocols.oip.routes import OipRoutes, ReadLarge, TensorPrediction
-from idunno.scheduler.api.calls import Streaming
-from idunno.wire.calls import Role
+from idunno.plugins.protocols.oip.routes import OipRoutes, TensorPrediction
 
 VALUES_MAX: Final = 1_000_000
 """Non-raw values per request. All other requests wait while they are packed."""
@@ -44,9 +48,9 @@ _route: Final = partial(route, INFERENCE)
 
 
 class GrpcRoutes(OipRoutes):
-    def __init__(self, service: InferenceService, read_large: ReadLarge, clients: UserClients) -> None:
-        super().__init__(service, read_large)
-        self._repository = Repository(clients, lambda request, _: self.reply(request, {"is_done": True}))
+    def __init__(self, gateway: Gateway) -> None:
+        super().__init__(gateway)
+        self._repository = Repository(gateway, lambda request, _: self.reply(request, {"is_done": True}))
 
     def routes(self) -> Iterator[HttpRoute]:
         yield _route("ServerLive", lambda request, _: self.live(request), Role.ANYONE, early=True)
@@ -62,7 +66,7 @@ class GrpcRoutes(OipRoutes):
         )
         yield _route("RepositoryModelLoad", _change(self._repository.load), Role.USER)
         yield _route("RepositoryModelUnload", _change(self._repository.unload), Role.USER)
-        yield from standard.routes(self._service)
+        yield from standard.routes(self._gateway)
 
     def reply(self, request: Request, document: Any) -> None:
         _, response = CALLS[request.target]
@@ -164,3 +168,6 @@ def _raw(tensor: Any) -> bytes:
         raise InvalidArgument(
             f"{tensor.name[:80]} has a value that is not a valid {tensor.datatype}: {error}"
         ) from error
+
+
+PROTOCOL: Final = Protocol(lambda gateway: GrpcRoutes(gateway).routes(), connection=GrpcConnection)

@@ -8,51 +8,47 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
 
-from idunno.base.errors import NotFound, NotReady
-from idunno.gateway.http.request import Request
-from idunno.gateway.http.router import HttpRoute
-from idunno.gateway.inference.service import InferenceService
-from idunno.gateway.protocols.common.predictions import check_ready
 from idunno.plugins.protocols.grpc.connection import STATUSES
 from idunno.plugins.protocols.grpc.messages import HEALTH, INFERENCE, MESSAGES, POOL, REFLECTIONS, SERVICES, route
-from idunno.wire.calls import Role
+from idunno.plugins.protocols.interface.data import NotFound, NotReady
+from idunno.plugins.protocols.interface.serving import Gateway, HttpRoute, Request, Role
 
 LIVENESS: Final = "liveness"
 """The service that is healthy while the process lives. The others report the node's readiness."""
 
 
-def routes(service: InferenceService) -> Iterator[HttpRoute]:
-    yield route(HEALTH, "Check", partial(_check, service), Role.ANYONE, early=True)
-    yield route(HEALTH, "Watch", partial(_watch, service), Role.ANYONE, early=True)
+def routes(gateway: Gateway) -> Iterator[HttpRoute]:
+    yield route(HEALTH, "Check", partial(_check, gateway), Role.ANYONE, early=True)
+    yield route(HEALTH, "Watch", partial(_watch, gateway), Role.ANYONE, early=True)
     for name in REFLECTIONS:
         yield route(name, "ServerReflectionInfo", _reflect, Role.ANYONE, early=True)
 
 
-def _status(service: InferenceService, request: Request, name: str) -> str:
+def _status(gateway: Gateway, request: Request, name: str) -> str:
     if name == LIVENESS:
         return "SERVING"
     if name not in ("", INFERENCE):
         return "SERVICE_UNKNOWN"
     try:
-        check_ready(service, request)
+        gateway.check_ready(request)
     except NotReady:
         return "NOT_SERVING"
     return "SERVING"
 
 
-def _check(service: InferenceService, request: Request, message: Any) -> None:
-    status = _status(service, request, message.service)
+def _check(gateway: Gateway, request: Request, message: Any) -> None:
+    status = _status(gateway, request, message.service)
     if status == "SERVICE_UNKNOWN":
         raise NotFound(f"there is no service {message.service[:80]!r}: name none, {INFERENCE} or {LIVENESS}")
     request.respond(MESSAGES["HealthCheckResponse"](status=status).SerializeToString())
 
 
-def _watch(service: InferenceService, request: Request, message: Any) -> None:
+def _watch(gateway: Gateway, request: Request, message: Any) -> None:
     sent = ""
 
     def update() -> None:
         nonlocal sent
-        if (status := _status(service, request, message.service)) != sent:
+        if (status := _status(gateway, request, message.service)) != sent:
             sent = status
             request.stream(MESSAGES["HealthCheckResponse"](status=status).SerializeToString())
 

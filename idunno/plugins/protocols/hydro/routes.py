@@ -17,25 +17,36 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from idunno.base.aliases import SERVICE
-from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, ModelFailed, NotFound
-from idunno.base.ids import ENDPOINT
-from idunno.base.structs import decode_json
-from idunno.base.version import VERSION
-from idunno.gateway.access.clients import UserClients
-from idunno.gateway.http.errors import Unsupported
-from idunno.gateway.http.request import JSON, Request
-from idunno.gateway.http.router import FOR_PREDICT, HttpRoute, liveness
-from idunno.gateway.inference.core.request import Body, Outputs
-from idunno.gateway.inference.service import InferenceService, ModelEndpoint
-from idunno.gateway.protocols.common.predictions import HttpPrediction
-from idunno.models import signature as signatures
-from idunno.scheduler.api.applications import Application, Stage, Variant
-from idunno.wire.calls import Role
+from idunno.plugins.protocols.interface import data
+from idunno.plugins.protocols.interface.cluster import ENDPOINT, Application, ModelInfo, Stage, Variant, aliases
+from idunno.plugins.protocols.interface.data import (
+    VERSION,
+    Body,
+    Conflict,
+    IdunnoError,
+    InvalidArgument,
+    ModelFailed,
+    NotFound,
+    Outputs,
+    Signature,
+)
+from idunno.plugins.protocols.interface.serving import (
+    FOR_PREDICT,
+    JSON,
+    Gateway,
+    HttpPrediction,
+    HttpRoute,
+    ModelEndpoint,
+    Protocol,
+    Request,
+    Role,
+    Unsupported,
+    liveness,
+)
+from idunno.plugins.protocols.json_values import decode_json
 
 if TYPE_CHECKING:
-    from idunno.client.api import Cluster
-    from idunno.scheduler.api.calls import ModelInfo
+    from idunno.plugins.protocols.interface.cluster import Cluster
 
 
 KIND, PIPELINE, TRANSPORT = "hydro", "hydro-pipeline", "hydro-transport"
@@ -60,8 +71,8 @@ class _Serve(msgspec.Struct):
     data: msgspec.Raw
 
 
-def routes(service: InferenceService, clients: UserClients) -> Iterator[HttpRoute]:
-    serving = Serving(service)
+def routes(gateway: Gateway) -> Iterator[HttpRoute]:
+    serving = Serving(gateway)
     yield liveness("/health", lambda request: request.respond(b"OK", kind=TEXT))
     yield HttpRoute(
         "GET",
@@ -80,7 +91,7 @@ def routes(service: InferenceService, clients: UserClients) -> Iterator[HttpRout
     yield HttpRoute("POST", "/api/v1/modelService/serve/{model}/{version}", serving.model, Role.USER, allow=FOR_PREDICT)
     for methods, path, work, role in MANAGER:
         for method in methods.split():
-            yield HttpRoute(method, f"/api/v1/{path}", clients.action(_managed(service, clients, work, role)), role)
+            yield HttpRoute(method, f"/api/v1/{path}", gateway.action(_managed(gateway, work, role)), role)
 
 
 def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
@@ -96,20 +107,20 @@ def id_of(name: str) -> int:
 
 
 class Serving:
-    def __init__(self, service: InferenceService) -> None:
-        self._service = service
+    def __init__(self, gateway: Gateway) -> None:
+        self._gateway = gateway
 
     def endpoint(self, request: Request, name: str) -> None:
-        plans = self._service.applications.plans
+        plans = self._gateway.applications
         alias, endpoint = name, plans.get(ENDPOINT + name)
         if endpoint is not None:
             name = endpoint.application.labels.get(PIPELINE, "")
         request.rights.check(name)
-        self._service.check_alias(ENDPOINT + alias, alias)
-        if name not in plans and name not in self._service.backend.routes:
-            self._service.check_caught_up()
+        self._gateway.check_alias(ENDPOINT + alias, alias)
+        if name not in plans and name not in self._gateway.models:
+            self._gateway.check_caught_up()
             raise NotFound("Wrong Endpoint name")
-        self._submit(request, self._service.resolve(name), request.body)
+        self._submit(request, self._gateway.resolve(name), request.body)
 
     def pipeline(self, request: Request, key: str) -> None:
         self._submit(request, self._with_id(request, key), request.body)
@@ -122,27 +133,31 @@ class Serving:
         number = version.removeprefix("0.0.")
         if version and not (number.isascii() and number.isdigit() and len(number) < 10):
             raise NotFound(f"model {model[:80]} has no version {version[:80]}: versions are 0.0.1, 0.0.2 and so on")
-        self._submit(request, self._service.endpoint(model, int(number or 0)), request.body, int(number or 0))
+        self._submit(request, self._gateway.endpoint(model, int(number or 0)), request.body, int(number or 0))
 
     def by_signature(self, request: Request, name: str) -> None:
         try:
             request.rights.check(name)
             if request.body.lstrip()[:1] != b"{":
                 raise InvalidArgument("send a JSON object with the inputs of the model by their names")
-            _Object(self._service, request, self._service.resolve(name), Body(request.body, "json")).submit()
+            prediction = _Object(
+                self._gateway.service, request, self._gateway.resolve(name), Body(request.body, "json")
+            )
+            prediction.gateway = self._gateway
+            prediction.submit()
         except IdunnoError as error:
             raise _V3Error(error) from error
 
     def _with_id(self, request: Request, key: str) -> ModelEndpoint:
-        names = (*self._service.applications.plans, *self._service.backend.routes)
+        names = (*self._gateway.applications, *self._gateway.models)
         for name in (_with_id(key, names) or {key}) if request.rights.is_limited else ():
             request.rights.check(name)
-        return self._service.resolve(_named(key, names, "service"))
+        return self._gateway.resolve(_named(key, names, "service"))
 
     def _submit(self, request: Request, endpoint: ModelEndpoint, rows: bytes, version: int = 0) -> None:
         if rows.lstrip()[:1] != b"[":
             raise InvalidArgument("send the rows as a JSON list")
-        _List(self._service, request, endpoint, Body(rows, "json"), version=version).submit()
+        _List(self._gateway.service, request, endpoint, Body(rows, "json"), version=version).submit()
 
 
 class _List(HttpPrediction):
@@ -155,7 +170,8 @@ class _List(HttpPrediction):
 class _Object(HttpPrediction):
     """An object of outputs. If the inputs are a batch, each output is a list."""
 
-    __slots__ = ()
+    __slots__ = ("gateway",)
+    gateway: Gateway
 
     def write(self, outputs: Outputs) -> None:
         signature, part = self._of_stage(-1)
@@ -168,13 +184,13 @@ class _Object(HttpPrediction):
         is_one = len(rows) == 1 and not self._is_batch()
         self.request.respond_json(rows[0] if is_one else {name: [row.get(name) for row in rows] for name in names})
 
-    def _of_stage(self, place: int) -> tuple[signatures.Signature | None, str]:
+    def _of_stage(self, place: int) -> tuple[Signature | None, str]:
         """The signature of the stage's first model, and the output part that is passed on."""
         plan = self.endpoint.plan
         if plan is None or not plan.stages:
             return self.endpoint.route.signature, ""
         variant = plan.stages[place].serving[0].variant
-        route = self.service.applications.route(variant.model, variant.version)
+        route = self.gateway.stage_route(variant.model, variant.version)
         return route.signature if route is not None else None, plan.stages[place].output
 
     def _is_batch(self) -> bool:
@@ -182,21 +198,19 @@ class _Object(HttpPrediction):
         (signature, _), first = self._of_stage(0), _first_input(self.request.body)
         if signature is None or first is None:
             return False
-        specs = (one for one in signature.inputs if one.batch_axis == 0 and one.type != signatures.JSON)
+        specs = (one for one in signature.inputs if one.batch_axis == 0 and one.type != data.JSON)
         return any(one.name.encode() == first[1] and len(one.shape) == first[2].count(b"[") for one in specs)
 
     def failed(self, error: IdunnoError) -> None:
         super().failed(_V3Error(error))
 
 
-def _managed(
-    service: InferenceService, clients: UserClients, work: Callable[..., Awaitable[Any]], role: Role
-) -> Callable[..., Any]:
+def _managed(gateway: Gateway, work: Callable[..., Awaitable[Any]], role: Role) -> Callable[..., Any]:
     async def serve(request: Request, **names: str) -> None:
-        async with clients.as_viewer(request) if role is Role.READER else clients.cluster(request) as cluster:
+        async with gateway.as_viewer(request) if role is Role.READER else gateway.as_caller(request) as cluster:
             applications = {one.name: one for one in await cluster.applications() if not one.trial}
             models = {one.model: one for one in await cluster.models()}
-            found = await work(_Manager(cluster, request, applications, models, service.check_alias), **names)
+            found = await work(_Manager(cluster, request, applications, models, gateway.check_alias), **names)
         if not request.is_over:
             request.respond_json(found)
 
@@ -287,7 +301,9 @@ class _Manager:
         if runtime is None:
             raise InvalidArgument(f"Can't find ModelRuntime with id={wanted}")
         stage = Stage([Variant(runtime["modelName"], int(runtime["modelVersion"].removeprefix("0.0.")))])
-        return self._service((await self._put("service", SERVICE + self._get("serviceName", str), [stage])).name)
+        return self._service(
+            (await self._put("service", aliases.SERVICE + self._get("serviceName", str), [stage])).name
+        )
 
     async def weighted_services(self) -> Any:
         return list(map(_weighted, self._of_kind("weighted").values()))
@@ -357,7 +373,9 @@ class _Manager:
         if path not in self._models:
             return self._stage_of(service)[1]
         named = (
-            self._applications.get(SERVICE + service) or self._applications.get(service) or self._models.get(service)
+            self._applications.get(aliases.SERVICE + service)
+            or self._applications.get(service)
+            or self._models.get(service)
         )
         if named is not None and named.owner != self._models[path].owner:
             raise Conflict(f"{service} and {path} have different owners: write only the one that {link} means")
@@ -367,9 +385,9 @@ class _Manager:
         """The stage of the service, weighted service or model with this name or id."""
         services = self._of_kind("service") | self._of_kind("weighted")
         names = (*services, *self._models)
-        if SERVICE + key in services and not _with_id(key, names):
-            self._check_alias(SERVICE + key, key)
-            key = SERVICE + key
+        if aliases.SERVICE + key in services and not _with_id(key, names):
+            self._check_alias(aliases.SERVICE + key, key)
+            key = aliases.SERVICE + key
         try:
             name = _named(key, names, "service")
         except NotFound as error:
@@ -393,7 +411,7 @@ class _Manager:
         info = self._models[_named(variant.model, self._models, "model")]
         return {
             "serviceId": id_of(name),
-            "serviceName": name.removeprefix(SERVICE) if found is not None else name,
+            "serviceName": name.removeprefix(aliases.SERVICE) if found is not None else name,
             "modelRuntime": _runtime(info, variant.version or info.version),
             "status": info.state,
             "statusText": found.reason if found is not None else info.reason,
@@ -478,10 +496,14 @@ def _pipeline(application: Application) -> dict[str, Any]:
     return {
         "pipelineId": id_of(application.name),
         "name": application.name,
-        "chain": [part.removeprefix(SERVICE) for part in _parts(application)],
+        "chain": [part.removeprefix(aliases.SERVICE) for part in _parts(application)],
         "transportType": application.labels.get(TRANSPORT, "http"),
         "stages": [
-            {"serviceId": id_of(name), "serviceName": name.removeprefix(SERVICE), "servePath": f"/{path or 'serve'}"}
+            {
+                "serviceId": id_of(name),
+                "serviceName": name.removeprefix(aliases.SERVICE),
+                "servePath": f"/{path or 'serve'}",
+            }
             for name, _, path in links
         ],
     }
@@ -526,3 +548,6 @@ def _read[T](body: bytes, kind: type[T]) -> T:
     return decode_json(
         body, kind, lambda why: InvalidArgument(f"the body is not the JSON that this route takes: {why}")
     )
+
+
+PROTOCOL: Final = Protocol(routes, refusal)

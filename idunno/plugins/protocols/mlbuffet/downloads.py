@@ -6,26 +6,15 @@ from __future__ import annotations
 import zipfile
 from collections.abc import Callable
 from pathlib import PurePosixPath
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 from urllib.parse import quote
 
-from idunno.base.disk import Buffer
-from idunno.base.errors import InvalidArgument, NotFound
-from idunno.base.ids import check_file_name
-from idunno.client.connection.base import REQUEST_S
-from idunno.gateway.http.downloads import PIECE_BYTES, Send, sending
-from idunno.gateway.http.request import Request
-from idunno.models import model_toml
-from idunno.models.kinds.files import REQUIREMENTS
-from idunno.models.kinds.folders import ENTRY
-from idunno.scheduler.api.applications import STORED_MODEL, ByVersion, StoredModel
-from idunno.scheduler.api.calls import FileVersion
+from idunno.plugins.protocols.interface.cluster import FileVersion, StoredModel, check_file_name, only_file, read_file
+from idunno.plugins.protocols.interface.data import InvalidArgument, NotFound
+from idunno.plugins.protocols.interface.serving import Request, downloads
 
 if TYPE_CHECKING:
-    from idunno.client.api import Cluster
-
-SETTINGS: Final = (ENTRY, REQUIREMENTS, model_toml.NAME)
-"""An upload of one file may be stored with these."""
+    from idunno.plugins.protocols.interface.cluster import Cluster
 
 
 def version_number(text: str) -> int:
@@ -35,15 +24,6 @@ def version_number(text: str) -> int:
     if not (text.isascii() and text.isdigit() and len(text) < 10 and int(text)):
         raise NotFound(f"Version {text[:80]} not found: versions are 1, 2 and so on, or `default`")
     return int(text)
-
-
-async def stored_model(cluster: Cluster, model: str, version: int) -> StoredModel:
-    return await cluster.session.call(STORED_MODEL, ByVersion(model, version), timeout_s=REQUEST_S)
-
-
-def only_file(stored: StoredModel) -> FileVersion | None:
-    files = [file for file in stored.files if file.path not in SETTINGS]
-    return files[0] if len(files) == 1 else None
 
 
 def download_name(stored: StoredModel) -> str:
@@ -58,7 +38,7 @@ async def download(request: Request, cluster: Cluster, stored: StoredModel) -> N
         )
     name = quote(download_name(stored), safe="").encode()
     # `curl -J` reads only the first form, and browsers prefer the second.
-    with sending(
+    with downloads.sending(
         request, b"content-disposition: attachment; filename=%b; filename*=UTF-8''%b\r\n" % (name, name)
     ) as send:
         if request.method == b"HEAD":
@@ -69,16 +49,17 @@ async def download(request: Request, cluster: Cluster, stored: StoredModel) -> N
             await _send_archive(cluster, stored.files, send)
 
 
-async def _send_file(cluster: Cluster, file: FileVersion, send: Send, convert: Callable[[memoryview], bytes]) -> None:
-    async def sink(offset: int, content: Buffer) -> None:
-        view = memoryview(content)
-        for at in range(0, len(view), PIECE_BYTES):
-            await send(convert(view[at : at + PIECE_BYTES]))
+async def _send_file(
+    cluster: Cluster, file: FileVersion, send: downloads.Send, convert: Callable[[memoryview], bytes]
+) -> None:
+    async def take(view: memoryview) -> None:
+        for at in range(0, len(view), downloads.PIECE_BYTES):
+            await send(convert(view[at : at + downloads.PIECE_BYTES]))
 
-    await cluster.file_client.get(file.name, sink, version=file.version)
+    await read_file(cluster, file, take)
 
 
-async def _send_archive(cluster: Cluster, files: list[FileVersion], send: Send) -> None:
+async def _send_archive(cluster: Cluster, files: list[FileVersion], send: downloads.Send) -> None:
     archive = _Archive()
     with zipfile.ZipFile(archive, "w") as members:
         for file in files:

@@ -13,30 +13,52 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from idunno.base.aliases import ONNX
-from idunno.base.errors import DecodeError, IdunnoError, InvalidArgument, ModelFailed, NotFound
-from idunno.base.ids import check_label
-from idunno.base.structs import decode_json
-from idunno.client.deploy import removals
-from idunno.client.serving.descriptions import describe, description
-from idunno.features.dashboard.api import Metric
-from idunno.gateway.access.clients import UserClients, folder_of
-from idunno.gateway.control.node_api import DEAL_ITEMS, DEALT_BYTES_MAX, Items
-from idunno.gateway.http.errors import NoRoute
-from idunno.gateway.http.forms import Field, fields
-from idunno.gateway.http.request import JSON, REASONS, TEXT, Request
-from idunno.gateway.http.router import FOR_CALLERS, FOR_METRICS, FOR_PREDICT, HttpRoute, liveness
-from idunno.gateway.inference.core.request import Body, Outputs
-from idunno.gateway.inference.service import InferenceService, ModelEndpoint
-from idunno.gateway.protocols.common import metrics
-from idunno.gateway.protocols.common.notes import set_note
-from idunno.gateway.protocols.common.predictions import POLL_S, HttpPrediction, check_ready, wait_for_signature
+from idunno.plugins.protocols.interface.cluster import (
+    DEALT_BYTES_MAX,
+    aliases,
+    check_label,
+    deal,
+    describe,
+    description,
+    onnx_input_shape,
+    removal_in_words,
+    stored_model,
+)
+from idunno.plugins.protocols.interface.data import (
+    Body,
+    DecodeError,
+    IdunnoError,
+    InvalidArgument,
+    ModelFailed,
+    NotFound,
+    Outputs,
+)
+from idunno.plugins.protocols.interface.serving import (
+    FOR_CALLERS,
+    FOR_METRICS,
+    FOR_PREDICT,
+    JSON,
+    REASONS,
+    TEXT,
+    Gateway,
+    HttpPrediction,
+    HttpRoute,
+    ModelEndpoint,
+    NoRoute,
+    Protocol,
+    Request,
+    Role,
+    folder_of,
+    forms,
+    liveness,
+    set_note,
+    wait_for_signature,
+)
+from idunno.plugins.protocols.json_values import decode_json
 from idunno.plugins.protocols.mlbuffet import downloads
-from idunno.plugins.runtimes.onnx.files import first_shape
-from idunno.wire.calls import Role
 
 if TYPE_CHECKING:
-    from idunno.client.api import Cluster
+    from idunno.plugins.protocols.interface.cluster import Cluster
 
 GREETING: Final = (
     "Greetings from MLBuffet - Inferrer, the Machine Learning model server. For more information, visit /help"
@@ -56,7 +78,6 @@ GET    /api/test, /metrics
 """
 EXTENSIONS: Final = [".onnx", ".pb"]
 ROUTE_WAIT_S: Final = 2.0
-DEAL_S: Final = 5.0
 UNSCALED_PIXELS: Final = b"[image]\nscale = 1\n"
 JSON_BYTES_MAX: Final = 16 * 1024 * 1024
 """All other requests wait while it is read."""
@@ -84,8 +105,8 @@ class WrongInput(InvalidArgument):
     http_status = 404
 
 
-def routes(service: InferenceService, clients: UserClients) -> Iterator[HttpRoute]:
-    inferrer, action = Inferrer(service, clients), clients.action
+def routes(gateway: Gateway) -> Iterator[HttpRoute]:
+    inferrer, action = Inferrer(gateway), gateway.action
     yield from inferrer.common_routes()
     yield HttpRoute("GET", "/help", lambda request: request.respond(HELP, kind=TEXT), Role.READER, early=True)
     yield HttpRoute("POST", "/api/test/sendtomodelhost", action(inferrer.test_with_data), Role.READER)
@@ -106,8 +127,8 @@ def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
 
 
 class Inferrer:
-    def __init__(self, service: InferenceService, clients: UserClients) -> None:
-        self._service, self._clients, self._counts = service, clients, Counter[str]()
+    def __init__(self, gateway: Gateway) -> None:
+        self._gateway, self._counts = gateway, Counter[str]()
 
     def common_routes(self) -> Iterator[HttpRoute]:
         """Those that MLBuffet 2 has too."""
@@ -119,7 +140,7 @@ class Inferrer:
 
     def test(self, request: Request) -> None:
         self._counts["test_request_operations_total"] += 1
-        check_ready(self._service, request)
+        self._gateway.check_ready(request)
         respond(request)
 
     async def test_with_data(self, request: Request) -> None:
@@ -129,58 +150,58 @@ class Inferrer:
         if len(data) > DEALT_BYTES_MAX:
             raise Refused(f"Test data has more than {DEALT_BYTES_MAX} bytes: send fewer items")
         self._counts["test_request_operations_total"] += 1
-        items = Items(list(map(bytes, msgspec.json.decode(data, type=list[msgspec.Raw]))))
-        async with self._clients.as_reader() as cluster:
-            dealt = await cluster.session.call(DEAL_ITEMS, items, timeout_s=DEAL_S)
+        items = list(map(bytes, msgspec.json.decode(data, type=list[msgspec.Raw])))
+        async with self._gateway.as_reader() as cluster:
+            dealt = await deal(cluster, items)
         outcomes = [f"{worker} did not acknowledge" for worker in dealt.silent]
         outcomes += [f"{worker} acknowledged {count}" for worker, count in dealt.acknowledged.items()]
         set_note(request, "; ".join(outcomes))
         if dealt.silent:
             request.respond(_envelope(500, "One or more modelhosts returned non 2XX HTTP code"), 500)
         else:
-            check_ready(self._service, request)
+            self._gateway.check_ready(request)
             respond(request)
 
     def metrics(self, request: Request) -> None:
-        own = [Metric(name, "counter", text, [({}, self._counts[name])]) for name, text in COUNTERS.items()]
+        own = [(name, "counter", text, self._counts[name]) for name, text in COUNTERS.items()]
         percent = min(100.0, 100 * os.getloadavg()[0] / (os.cpu_count() or 1))
-        own.append(Metric("cpu_usage", "gauge", "The last minute's load, in percent of all cores.", [({}, percent)]))
-        request.respond(metrics.render(self._service.counts(), own, rights=request.rights), kind=metrics.KIND)
+        load = "cpu_usage", "gauge", "The last minute's load, in percent of all cores.", percent
+        self._gateway.respond_metrics(request, [*own, load])
 
     def predict(self, request: Request, name: str) -> None:
-        if not request.rights.visible((name, name.removesuffix(ONNX))):
+        if not request.rights.visible((name, name.removesuffix(aliases.ONNX))):
             raise request.rights.refusal()
-        endpoint = self._service.resolve(self._found(name, applications=True))
+        endpoint = self._gateway.resolve(self._found(name, applications=True))
         if endpoint.route.signature_pending:
             return wait_for_signature(request, lambda request: self.predict(request, name))
         self._counts["model_request_operations_total"] += 1
-        return _Prediction(self._service, request, endpoint, _input(request)).submit()
+        return _Prediction(self._gateway.service, request, endpoint, _input(request)).submit()
 
     def names(self, request: Request, text: str = "") -> None:
-        self._service.check_caught_up()
-        respond(request, text, model_list=request.rights.visible(self._service.backend.routes))
+        self._gateway.check_caught_up()
+        respond(request, text, model_list=request.rights.visible(self._gateway.models))
 
     async def descriptions(self, request: Request) -> None:
-        self._service.check_caught_up()
-        async with self._clients.as_viewer(request) as cluster:
+        self._gateway.check_caught_up()
+        async with self._gateway.as_viewer(request) as cluster:
             names = [info.model for info in await cluster.models()]
             found = [{"description": await _description(cluster, name), "model": name} for name in sorted(names)]
         respond(request, model_list=found)
 
     def show(self, request: Request, name: str) -> None:
         if ":" in name:
-            self._clients.action(self.download)(request, name=name)
+            self._gateway.action(self.download)(request, name=name)
         else:
-            self._clients.action(self._show)(request, model=self._found(name))
+            self._gateway.action(self._show)(request, model=self._found(name))
 
     async def download(self, request: Request, name: str) -> None:
         name, has_version, version = name.partition(":")
         number = downloads.version_number(version) if has_version else 0
-        async with self._clients.cluster(request) as cluster:
-            await downloads.download(request, cluster, await downloads.stored_model(cluster, self._found(name), number))
+        async with self._gateway.as_caller(request) as cluster:
+            await downloads.download(request, cluster, await stored_model(cluster, self._found(name), number))
 
     async def _show(self, request: Request, model: str) -> None:
-        async with self._clients.as_viewer(request) as cluster:
+        async with self._gateway.as_viewer(request) as cluster:
             signature, summary = await cluster.signature(model), await _description(cluster, model)
         first_input, outputs = signature.inputs[0], signature.outputs
         respond(
@@ -195,7 +216,7 @@ class Inferrer:
     async def upload(self, request: Request, name: str) -> None:
         file = uploaded_model(request)
         check_extension(name, EXTENSIONS)
-        async with self._clients.cluster(request) as cluster:
+        async with self._gateway.as_caller(request) as cluster:
             await self._deploy(cluster, name, name, file.content)
         respond(request, status=201)
 
@@ -203,7 +224,7 @@ class Inferrer:
         no_json, no_key = "No json data provided {model_description:string}", "No model_description provided"
         text = json_value(request, "model_description", no_json, no_key)
         summary = decode_json(text, str, lambda _: Refused("model_description must be a string"))
-        async with self._clients.cluster(request) as cluster:
+        async with self._gateway.as_caller(request) as cluster:
             await describe(cluster, self._found(name), summary)
         respond(request)
 
@@ -218,8 +239,8 @@ class Inferrer:
     async def _deploy(self, cluster: Cluster, model: str, name: str, content: bytes) -> None:
         """`name`: of the file."""
         check_label("model", model)
-        files, is_onnx = {name: content}, name.lower().endswith(ONNX)
-        shape = await asyncio.to_thread(first_shape, memoryview(content)) if is_onnx else []
+        files, is_onnx = {name: content}, name.lower().endswith(aliases.ONNX)
+        shape = await asyncio.to_thread(onnx_input_shape, content) if is_onnx else []
         if len(shape) == 4 and ({shape[1], shape[3]} & {1, 3} or not any(shape[1:])):
             files[f"{PurePosixPath(name).stem}.toml"] = UNSCALED_PIXELS
         async with folder_of(files) as folder:
@@ -228,19 +249,19 @@ class Inferrer:
 
     async def _undeploy(self, request: Request, name: str) -> bytes:
         """Returns a header that says what is deleted and what breaks."""
-        if name not in self._service.backend.routes:  # a name without its extension is another model
+        if name not in self._gateway.models:  # a name without its extension is another model
             raise self._missing(name)
-        async with self._clients.cluster(request) as cluster:
+        async with self._gateway.as_caller(request) as cluster:
             removal = await cluster.undeploy(name)
         await self._wait_for_route(name, None)
-        return b"idunno-note: %b\r\n" % removals.in_words(removal).encode()
+        return b"idunno-note: %b\r\n" % removal_in_words(removal).encode()
 
     async def _train(
         self, request: Request, model: str, script: tuple[str, bytes], requirements: bytes, data: Mapping[str, bytes]
     ) -> None:
         uploads = {f"script/{script[0]}": script[1], "requirements.txt": requirements}
         uploads |= {f"dataset/{name}": content for name, content in data.items()}
-        async with self._clients.cluster(request) as cluster, folder_of(uploads) as folder:
+        async with self._gateway.as_caller(request) as cluster, folder_of(uploads) as folder:
             script_path, needs, *paths = (folder / path for path in uploads)
             info = await cluster.train(model, script_path, requirements=needs, data=paths, wait=False)
         self._counts["model_training_operations_total"] += 1
@@ -248,20 +269,18 @@ class Inferrer:
 
     async def _wait_for_route(self, model: str, version: int | None) -> None:
         """Wait until this gateway has the change, because a script's next request relies on it."""
-        routes, ends = self._service.backend.routes, self._service.clock() + ROUTE_WAIT_S
-        while (routes[model].version if model in routes else None) != version and self._service.clock() < ends:  # noqa: ASYNC110
-            await asyncio.sleep(POLL_S)
+        await self._gateway.wait_for_version(model, version, ROUTE_WAIT_S)
 
     def _found(self, name: str, *, applications: bool = False) -> str:
         """iris.onnx may have been deployed as iris. Raises NotFound, Conflict."""
-        self._service.check_alias(name, name.removesuffix(ONNX))
-        for one in (name, name.removesuffix(ONNX)):
-            if one in self._service.backend.routes or (applications and one in self._service.applications.plans):
+        self._gateway.check_alias(name, name.removesuffix(aliases.ONNX))
+        for one in (name, name.removesuffix(aliases.ONNX)):
+            if one in self._gateway.models or (applications and one in self._gateway.applications):
                 return one
         raise self._missing(name)
 
     def _missing(self, name: str) -> NotFound:
-        self._service.check_caught_up()
+        self._gateway.check_caught_up()
         return NotFound(f"{name[:80]} does not exist. Visit GET /api/v1/models for a list of available models")
 
 
@@ -323,18 +342,18 @@ def json_value(request: Request, key: str, no_json: str, no_key: str) -> bytes:
     return bytes(found[key])
 
 
-def _files(request: Request) -> dict[str, Field]:
+def _files(request: Request) -> dict[str, forms.Field]:
     kind = request.headers.get(b"content-type", b"")
     if not kind.lower().startswith(b"multipart/form-data"):
         return {}
-    found = [field for field in fields(request.body, kind) if field.is_file]
+    found = [field for field in forms.fields(request.body, kind) if field.is_file]
     files = {field.name: field for field in found}
     if len(files) < len(found):
         raise Refused("The form has several files with the same name: send one of each")
     return files
 
 
-def uploaded_model(request: Request) -> Field:
+def uploaded_model(request: Request) -> forms.Field:
     if (file := _files(request).get("path")) is None:
         raise Refused("No file path (named 'path') specified")
     return file
@@ -345,7 +364,7 @@ def check_extension(name: str, allowed: list[str]) -> None:
         raise WrongExtension(f"Filename extension not allowed. Please use one of these: {allowed}")
 
 
-def training_files(request: Request) -> list[Field]:
+def training_files(request: Request) -> list[forms.Field]:
     """Script, requirements and dataset."""
     files = _files(request)
     for field, missing in TRAINING_FILES.items():
@@ -354,7 +373,7 @@ def training_files(request: Request) -> list[Field]:
     return [files[field] for field in TRAINING_FILES]
 
 
-def file_name(file: Field) -> str:
+def file_name(file: forms.Field) -> str:
     """Some clients send the whole path."""
     return file.file_name.replace("\\", "/").rpartition("/")[2] or file.name
 
@@ -366,3 +385,6 @@ def respond(request: Request, text: str = "", /, status: int = 200, headers: byt
 def _envelope(status: int, text: str, /, **more: Any) -> bytes:
     name = "Unprocessable Entity" if status == 422 else REASONS.get(status, b"").decode()
     return msgspec.json.encode({"http_status": {"code": status, "description": text or name, "name": name}, **more})
+
+
+PROTOCOL: Final = Protocol(routes, refusal)

@@ -9,17 +9,27 @@ from datetime import datetime
 from pathlib import PurePosixPath
 from typing import Final
 
-from idunno.base.errors import InvalidArgument
-from idunno.base.ids import check_label
-from idunno.base.structs import decode_json
-from idunno.client.serving.descriptions import check_description, describe, description
-from idunno.gateway.access.clients import UserClients
-from idunno.gateway.http.errors import Unsupported
-from idunno.gateway.http.forms import fields
-from idunno.gateway.http.request import TEXT, Request
-from idunno.gateway.http.router import FOR_CALLERS, HttpRoute
-from idunno.gateway.inference.service import InferenceService
-from idunno.gateway.protocols.common.owners import noting_new_owner
+from idunno.plugins.protocols.interface.cluster import (
+    check_description,
+    check_label,
+    describe,
+    description,
+    roll_back,
+    stored_model,
+)
+from idunno.plugins.protocols.interface.data import InvalidArgument
+from idunno.plugins.protocols.interface.serving import (
+    FOR_CALLERS,
+    TEXT,
+    Gateway,
+    HttpRoute,
+    Protocol,
+    Request,
+    Role,
+    Unsupported,
+    forms,
+)
+from idunno.plugins.protocols.json_values import decode_json
 from idunno.plugins.protocols.mlbuffet import downloads
 from idunno.plugins.protocols.mlbuffet.routes import (
     Inferrer,
@@ -32,9 +42,6 @@ from idunno.plugins.protocols.mlbuffet.routes import (
     training_files,
     uploaded_model,
 )
-from idunno.wire.calls import Role
-
-__all__ = ["refusal", "routes"]
 
 HELP: Final = b"""idunno serves MLBuffet 2's API here.
 
@@ -68,8 +75,8 @@ found[0].rename(found[0].with_name({expected!r}))
 """A training looks for a file with the model's name, but here the request names the file."""
 
 
-def routes(service: InferenceService, clients: UserClients) -> Iterator[HttpRoute]:
-    tags, action = Tags(service, clients), clients.action
+def routes(gateway: Gateway) -> Iterator[HttpRoute]:
+    tags, action = Tags(gateway), gateway.action
     yield from tags.common_routes()
     yield HttpRoute("GET", "/help", lambda request: request.respond(HELP, kind=TEXT), Role.READER, early=True)
     yield HttpRoute(
@@ -91,12 +98,12 @@ class Tags(Inferrer):
     async def add_version(self, request: Request, name: str) -> None:
         file = uploaded_model(request)
         check_extension(file_name(file), EXTENSIONS)
-        form = {field.name: field.content for field in fields(request.body, request.headers[b"content-type"])}
+        form = {field.name: field.content for field in forms.fields(request.body, request.headers[b"content-type"])}
         try:
             summary = check_description(form.get("model_description", b"No description provided").decode())
         except (UnicodeDecodeError, InvalidArgument) as error:
             raise Refused(f"model_description cannot be stored: {error}") from None
-        async with self._clients.cluster(request) as cluster:
+        async with self._gateway.as_caller(request) as cluster:
             await self._deploy(cluster, name, file_name(file), file.content)
             await describe(cluster, name, summary)
         respond(request, f"File {file_name(file)} saved with the tag {name}", status=201)
@@ -112,10 +119,10 @@ class Tags(Inferrer):
     async def versions(self, request: Request, name: str) -> None:
         model, versions = self._found(name), {}
         # It names files, so it is not for anonymous readers.
-        async with self._clients.cluster(request) as cluster:
+        async with self._gateway.as_caller(request) as cluster:
             signature, summary = await cluster.signature(model), await description(cluster, model)
             for version in signature.versions:
-                stored = await downloads.stored_model(cluster, model, version)
+                stored = await stored_model(cluster, model, version)
                 first = await cluster.stat(stored.files[0].name, version=stored.files[0].version)
                 versions[version] = {
                     "description": (summary or "") if version == signature.versions[-1] else "",
@@ -130,8 +137,8 @@ class Tags(Inferrer):
         text = json_value(request, "default", "No json data provided {default:string}", "No default value provided")
         version = decode_json(text, int, lambda _: Refused("Default value must be an integer"))
         model = self._found(name)
-        async with self._clients.cluster(request) as cluster, noting_new_owner(request, cluster, model):
-            await cluster.rollback(model, downloads.version_number(str(version)))
+        async with self._gateway.as_caller(request) as cluster:
+            await roll_back(request, cluster, model, downloads.version_number(str(version)))
         await self._wait_for_route(model, version)
         respond(request, f"Modelhost tagged as {name} updated with default version: {version}")
 
@@ -144,3 +151,6 @@ class Tags(Inferrer):
         renaming = RENAMING_SCRIPT.format(script=SCRIPT, written=written, expected=expected).encode()
         data[SCRIPT] = script.content
         await self._train(request, check_label("model", name), ("mlbuffet.py", renaming), requirements.content, data)
+
+
+PROTOCOL: Final = Protocol(routes, refusal)

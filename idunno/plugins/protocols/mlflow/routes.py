@@ -11,20 +11,35 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.errors import IdunnoError, ModelFailed, NotReady
-from idunno.gateway import compat
-from idunno.gateway.http.request import JSON, TEXT, Request, error_headers
-from idunno.gateway.http.router import FOR_PREDICT, HttpRoute
-from idunno.gateway.inference.core import parameters
-from idunno.gateway.inference.core.request import Body, Outputs, PackedRows
-from idunno.gateway.inference.parameters import of_query, signature_and_names
-from idunno.gateway.inference.service import InferenceService, ModelEndpoint
-from idunno.gateway.protocols.common.bodies import content_of
-from idunno.gateway.protocols.common.predictions import HttpPrediction, check_ready, check_serves, wait_for_signature
-from idunno.models import envelopes, invocations, options
-from idunno.models.parameters import CONTRIBUTIONS, declares_contributions, wants_contributions
-from idunno.models.signature import Signature, declares_tensors
-from idunno.wire.calls import Role
+from idunno.plugins.protocols.interface.data import (
+    Body,
+    IdunnoError,
+    ModelFailed,
+    NotReady,
+    Outputs,
+    PackedRows,
+    Signature,
+    declares_tensors,
+    invocations,
+)
+from idunno.plugins.protocols.interface.serving import (
+    FOR_PREDICT,
+    JSON,
+    TEXT,
+    Gateway,
+    HttpPrediction,
+    HttpRoute,
+    ModelEndpoint,
+    Protocol,
+    Request,
+    Role,
+    asks_contributions,
+    attach_offered,
+    check_serves,
+    content_of,
+    error_headers,
+    wait_for_signature,
+)
 
 PROTOCOL_VERSION: Final = "2.0.0"
 """The release that introduced this protocol. Clients choose their payloads by the version."""
@@ -43,8 +58,8 @@ CONTENT_TYPE_BYTES_MAX: Final = 200
 _decode_row: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
-def routes(service: InferenceService, model: str = "") -> Iterator[HttpRoute]:
-    """`model`: the one that the address is bound to; "": the path names it."""
+def routes(gateway: Gateway) -> Iterator[HttpRoute]:
+    model = gateway.bound_model  # without one, the path names it
     prefix = "" if model else "/models/{model}"
     prober = Role.ANYONE if model else Role.READER  # strangers must not find out which models there are
     for method, path, action, role in (
@@ -53,27 +68,27 @@ def routes(service: InferenceService, model: str = "") -> Iterator[HttpRoute]:
         ("GET", "health", _ping, prober),
         ("GET", "version", _version, Role.READER),
     ):
-        serve = partial(_serve, action=action, service=service, model=model, is_public=role is Role.ANYONE)
+        serve = partial(_serve, action=action, gateway=gateway, model=model, is_public=role is Role.ANYONE)
         yield HttpRoute(method, f"{prefix}/{path}", serve, role, allow=FOR_PREDICT)
 
 
 def _serve(
     request: Request,
-    action: Callable[[Request, InferenceService, ModelEndpoint], None],
-    service: InferenceService,
+    action: Callable[[Request, Gateway, ModelEndpoint], None],
+    gateway: Gateway,
     model: str,
     is_public: bool,
 ) -> None:
     try:
         if not is_public:
             request.rights.check(model)
-        endpoint = service.resolve(model)
+        endpoint = gateway.resolve(model)
         if endpoint.route.signature_pending:
             wait_for_signature(
-                request, partial(_serve, action=action, service=service, model=model, is_public=is_public)
+                request, partial(_serve, action=action, gateway=gateway, model=model, is_public=is_public)
             )
         else:
-            action(request, service, endpoint)
+            action(request, gateway, endpoint)
     except IdunnoError as error:
         _refuse(request, NotReady("the model is not ready") if is_public and request.is_stranger else error)
 
@@ -88,49 +103,47 @@ def _refuse(request: Request, error: IdunnoError) -> None:
         request.respond(body, status if 400 <= status < 600 else 500, JSON if code else TEXT, error_headers(error))
 
 
-def _ping(request: Request, service: InferenceService, endpoint: ModelEndpoint) -> None:
-    check_ready(service, request)
+def _ping(request: Request, gateway: Gateway, endpoint: ModelEndpoint) -> None:
+    gateway.check_ready(request)
     check_serves(endpoint.route)
     request.respond(b"\n")
 
 
-def _version(request: Request, service: InferenceService, endpoint: ModelEndpoint) -> None:
+def _version(request: Request, gateway: Gateway, endpoint: ModelEndpoint) -> None:
     signature = endpoint.route.signature
     request.respond(((signature is not None and signature.mlflow_version) or PROTOCOL_VERSION).encode())
 
 
-def _invoke(request: Request, service: InferenceService, endpoint: ModelEndpoint) -> None:
+def _invoke(request: Request, gateway: Gateway, endpoint: ModelEndpoint) -> None:
     try:
-        prediction = _read(request, service, endpoint)
+        prediction = _read(request, gateway, endpoint)
     except IdunnoError as error:
         endpoint.count_refusal(error)
         raise
     prediction.submit()
 
 
-def _read(request: Request, service: InferenceService, endpoint: ModelEndpoint) -> HttpPrediction:
+def _read(request: Request, gateway: Gateway, endpoint: ModelEndpoint) -> HttpPrediction:
     signature, is_application = endpoint.route.signature, not endpoint.route.version
     if signature is None and not is_application:
         check_serves(endpoint.route)
         raise NotReady(f"this node does not know the signature of {endpoint.route.model} yet: try again")
-    by_mlflow = signature is not None and _is_mlflow(signature) and not _asks_contributions(request, signature)
-    prediction = (_OfMlflow if by_mlflow else _OfRows)(service, request, endpoint, Body(b""))
+    # MLflow's own code cannot add contributions.
+    by_mlflow = (
+        signature is not None
+        and _is_mlflow(signature)
+        and not asks_contributions(endpoint.route, request.target, request.body)
+    )
+    prediction = (_OfMlflow if by_mlflow else _OfRows)(gateway.service, request, endpoint, Body(b""))
     prediction.content = prediction.repack(endpoint)
     return prediction
 
 
-def _asks_contributions(request: Request, signature: Signature) -> bool:
-    """MLflow's own code cannot add them. Raises InvalidArgument, TooLarge."""
-    if declares_contributions(signature) or compat.may_lack_parameters(signature):
-        return False
-    given = of_query(request.target) if b"?" in request.target else {}
-    if CONTRIBUTIONS.encode() in request.body and (found := envelopes.split(request.body, signature, ())):
-        given |= found.offered | found.params
-    return wants_contributions(given)
-
-
 def _is_mlflow(signature: Signature) -> bool:
-    return bool(signature.mlflow_version) if signature.has_all_parameters else compat.is_mlflow_by_kind(signature)
+    if signature.has_all_parameters:
+        return bool(signature.mlflow_version)
+    # It was stored before signatures had `mlflow_version`.
+    return signature.kind == "mlflow" or (signature.kind == "mlserver" and signature.inputs[0].meaning != "request")
 
 
 class _OfRows(HttpPrediction):
@@ -140,9 +153,7 @@ class _OfRows(HttpPrediction):
         content, self.note = content_of(self.service, self.request, endpoint)
         return content
 
-    def refuse(self, error: IdunnoError) -> None:
-        if self.number:
-            self.request.id_header = self.service.history.header % self.number
+    def write_error(self, error: IdunnoError) -> None:
         _refuse(self.request, error)
 
     def write(self, outputs: Outputs) -> None:
@@ -163,10 +174,10 @@ class _OfMlflow(_OfRows):
     __slots__ = ()
 
     def repack(self, endpoint: ModelEndpoint) -> Body:
-        request, (_, declared) = self.request, signature_and_names(self.service, endpoint)
+        request = self.request
         kind = request.headers.get(b"content-type", b"")[:CONTENT_TYPE_BYTES_MAX].decode("latin-1") or "none"
-        content = Body(request.body, "", options.encode(options.Options(invocation=kind)))
-        content, self.note = parameters.attach(content, of_query(request.target), declared)
+        content = Body(request.body, "", invocations.encode_options(kind))
+        content, self.note = attach_offered(self.service, endpoint, content, {}, request.target)
         return content
 
     def body(self, outputs: Outputs) -> bytes:
@@ -181,3 +192,6 @@ def _of_onnx(signature: Signature, outputs: Outputs, body: bytes) -> object:
         return {name: [row[name] for row in rows] for name in names}
     single = [spec.name for spec in signature.outputs if set(spec.row_shape) == {1}]
     return [row | {name: msgspec.Raw(bytes(row[name]).strip(b"[]")) for name in single} for row in rows]
+
+
+PROTOCOL: Final = Protocol(routes)

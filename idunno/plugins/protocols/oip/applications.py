@@ -12,15 +12,17 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from idunno.base.errors import TooLarge
-from idunno.base.text import join_notes
-from idunno.formats.typed_cells import with_nulls
-from idunno.formats.values import as_list
-from idunno.gateway.applications.core import typed_outputs
-from idunno.gateway.applications.core.runs import ApplicationResponse
-from idunno.gateway.inference.core.request import Outputs, Tensor
-from idunno.gateway.inference.service import InferenceService, ModelEndpoint
-from idunno.models.signature import JSON, TEXT, Signature, TensorSpec
+from idunno.plugins.protocols.interface.data import (
+    JSON,
+    TEXT,
+    Outputs,
+    Signature,
+    Tensor,
+    TensorSpec,
+    TooLarge,
+    join_notes,
+)
+from idunno.plugins.protocols.interface.serving import ApplicationResponse, Gateway, ModelEndpoint, plain_rows
 from idunno.plugins.protocols.oip.core.requests import APPLICATION
 
 BYTES_MAX: Final = 8 * 1024 * 1024
@@ -28,13 +30,13 @@ BYTES_MAX: Final = 8 * 1024 * 1024
 _ANY_ROWS: Final = Signature(APPLICATION, (TensorSpec("value", JSON, (None,), 0, "values"),), ())
 
 
-def endpoint_of(service: InferenceService, name: str) -> ModelEndpoint:
+def endpoint_of(gateway: Gateway, name: str) -> ModelEndpoint:
     """The model, or else the application, which has the inputs of its first model and declares no
     outputs. Raises NotFound."""
-    if name in service.backend.routes or (plan := service.applications.plans.get(name)) is None:
-        return service.endpoint(name)
-    found, variants = service.resolve(name), plan.application.variants()
-    first = service.applications.route(variants[0].model, variants[0].version) if variants else None
+    if name in gateway.models or (plan := gateway.applications.get(name)) is None:
+        return gateway.endpoint(name)
+    found, variants = gateway.resolve(name), plan.application.variants()
+    first = gateway.stage_route(variants[0].model, variants[0].version) if variants else None
     signature = _ANY_ROWS
     if first is not None and (own := first.signature) is not None:
         signature = Signature(APPLICATION, own.inputs, (), schema=own.schema, training=own.training)
@@ -48,7 +50,7 @@ def as_tensors(outputs: Outputs) -> Outputs:
     """A tensor for each field of the rows, or the one tensor `output`. Raises TooLarge."""
     if sum(map(len, outputs.values)) > BYTES_MAX:
         raise TooLarge(f"the application returns more than {BYTES_MAX >> 20} MiB: send fewer rows, or use /models/NAME")
-    rows = with_nulls(as_list(typed_outputs.decode(outputs, only_nulls=True)))
+    rows = plain_rows(outputs)
     columns = {"output": rows}
     if rows and all(type(row) is dict and row and row.keys() == rows[0].keys() for row in rows):
         columns = {name: [row[name] for row in rows] for name in rows[0]}

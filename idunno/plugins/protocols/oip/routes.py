@@ -7,35 +7,47 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from typing import Any, Final
 
 import msgspec
 
-from idunno.base.errors import IdunnoError, InvalidArgument, NotFound, TooLarge
-from idunno.base.tasks import Tasks
-from idunno.base.version import VERSION
-from idunno.gateway.http import encodings
-from idunno.gateway.http.errors import Unsupported
-from idunno.gateway.http.request import JSON, Request
-from idunno.gateway.http.router import FOR_CALLERS, FOR_METRICS, FOR_PREDICT, HttpRoute, liveness
-from idunno.gateway.inference.core.parameters import attach
-from idunno.gateway.inference.core.request import (
+from idunno.plugins.protocols.interface.data import (
     DEADLINE_MAX_S,
+    VERSION,
     Body,
+    IdunnoError,
+    InvalidArgument,
     ModelRoute,
+    NotFound,
     Outputs,
     PackedRows,
+    TooLarge,
     parts_of,
 )
-from idunno.gateway.inference.parameters import of_query, signature_and_names
-from idunno.gateway.inference.service import InferenceService, ModelEndpoint
-from idunno.gateway.protocols.common.predictions import HttpPrediction, check_ready, check_serves, wait_for_signature
-from idunno.models.envelopes import check_once
+from idunno.plugins.protocols.interface.serving import (
+    FOR_CALLERS,
+    FOR_METRICS,
+    FOR_PREDICT,
+    JSON,
+    Gateway,
+    HttpPrediction,
+    HttpRoute,
+    ModelEndpoint,
+    Protocol,
+    Request,
+    Role,
+    Unsupported,
+    attach_offered,
+    check_serves,
+    encodings,
+    liveness,
+    wait_for_signature,
+)
 from idunno.plugins.protocols.oip.applications import as_tensors, endpoint_of
+from idunno.plugins.protocols.oip.core import large_requests
 from idunno.plugins.protocols.oip.core import requests as oip
 from idunno.plugins.protocols.oip.core.responses import Writer
-from idunno.wire.calls import Role
 
 EXTENSIONS: Final = ["binary_tensor_data", "model_repository", "parameters", "statistics"]
 JSON_BYTES_MAX: Final = 16 * 1024 * 1024
@@ -45,21 +57,11 @@ _NS: Final = 1_000_000_000
 _UNREAD: Final = Body(b"")
 
 
-type ReadLarge = Callable[[ModelRoute, bytes, int | None], Awaitable[tuple[oip.ParsedRequest, PackedRows | Body]]]
-"""Reads a large request without blocking the others (reader_process.py)."""
-
-
-async def read_here(
-    route: ModelRoute, body: bytes, json_size: int | None
-) -> tuple[oip.ParsedRequest, PackedRows | Body]:
-    return oip.Reader(route).read(body, json_size)
-
-
 class OipRoutes:
     """gRPC has the same calls in another encoding, and subclasses this."""
 
-    def __init__(self, service: InferenceService, read_large: ReadLarge) -> None:
-        self._service, self._read_large, self._tasks = service, read_large, Tasks()
+    def __init__(self, gateway: Gateway) -> None:
+        self._gateway = gateway
 
     def reply(self, request: Request, document: object) -> None:
         request.respond_json(document)
@@ -87,11 +89,11 @@ class OipRoutes:
         self.reply(request, {"live": True})
 
     def ready(self, request: Request) -> None:
-        check_ready(self._service, request)
+        self._gateway.check_ready(request)
         self.reply(request, {"ready": True, "live": True})
 
     def models(self, request: Request) -> None:
-        self.reply(request, {"models": request.rights.visible(self._service.backend.routes)})
+        self.reply(request, {"models": request.rights.visible(self._gateway.models)})
 
     # -- a model -----------------------------------------------------------------------------------
 
@@ -116,14 +118,14 @@ class OipRoutes:
         self, kind: type[TensorPrediction], request: Request, model: str, version: str, json_size: int | None
     ) -> None:
         """`json_size`: where the binary tensors begin in the body."""
-        endpoint, number = self._service.endpoint(model) if version else endpoint_of(self._service, model), 0
+        endpoint, number = self._gateway.endpoint(model) if version else endpoint_of(self._gateway, model), 0
         if version and not endpoint.route.signature_pending:
             number = _version_number(endpoint.route, version)
-            endpoint = self._service.endpoint(model, number)
+            endpoint = self._gateway.endpoint(model, number)
         if endpoint.route.signature_pending:
             return wait_for_signature(request, lambda _: self.submit(kind, request, model, version, json_size))
         values = not endpoint.route.version  # it is an application
-        tensors = kind(self._service, request, endpoint, _UNREAD, number, values)  # keywords would cost a dict
+        tensors = kind(self._gateway.service, request, endpoint, _UNREAD, number, values)  # keywords would cost a dict
         tensors.json_size = json_size
         tensors.stated_version = version if version and version != str(number) else ""
         try:
@@ -131,8 +133,8 @@ class OipRoutes:
         except IdunnoError as error:
             return tensors.failed(error)
         if content is None:
-            request.on_disconnect = self._tasks.begin(
-                tensors.submit_when_read(self._read_large), "large request"
+            request.on_disconnect = self._gateway.tasks.begin(
+                tensors.submit_when_read(self._gateway), "large request"
             ).cancel
             return None
         tensors.content = content
@@ -141,8 +143,8 @@ class OipRoutes:
     def _serving_route(self, model: str, version: str) -> ModelRoute:
         """Raises NotFound for a version that does not serve."""
         if not version:
-            return endpoint_of(self._service, model).route
-        return self._service.endpoint(model, _version_number(self._service.route(model), version)).route
+            return endpoint_of(self._gateway, model).route
+        return self._gateway.endpoint(model, _version_number(self._gateway.route(model), version)).route
 
     # -- statistics and repository -----------------------------------------------------------------
 
@@ -150,17 +152,17 @@ class OipRoutes:
         self.reply(request, {"model_stats": [self._statistics(self._serving_route(model, version))]})
 
     def all_statistics(self, request: Request) -> None:
-        routes = [route for route in self._service.backend.routes.values() if request.rights.covers(route.model)]
+        routes = [route for route in self._gateway.models.values() if request.rights.covers(route.model)]
         self.reply(request, {"model_stats": [self._statistics(route) for route in routes]})
 
     def _statistics(self, route: ModelRoute) -> dict[str, Any]:
-        found = endpoint_of(self._service, route.model).stats
+        found = endpoint_of(self._gateway, route.model).stats
         return {
             "name": route.model,
             "version": str(route.version),
-            "last_inference": int((time.time() - self._service.clock() + found.last) * 1000) if found.answered else 0,
+            "last_inference": int((time.time() - self._gateway.clock() + found.last) * 1000) if found.answered else 0,
             "inference_count": found.rows,
-            "execution_count": self._service.backend.load(route.model).batches,
+            "execution_count": self._gateway.batches(route.model),
             "inference_stats": {
                 "success": {"count": found.answered, "ns": int(found.answered_s * _NS)},
                 "fail": {"count": found.failed, "ns": int(found.failed_s * _NS)},
@@ -185,7 +187,7 @@ class OipRoutes:
         self.reply(request, self.listing(request, only_ready))
 
     def listing(self, request: Request, only_ready: bool) -> list[dict[str, str]]:
-        routes = map(self._service.route, request.rights.visible(self._service.backend.routes))
+        routes = map(self._gateway.route, request.rights.visible(self._gateway.models))
         return [_index_entry(route, request) for route in routes if route.state == "deployed" or not only_ready]
 
 
@@ -218,10 +220,11 @@ class TensorPrediction(HttpPrediction):
             return content
         return self._apply_parameters(endpoint, content)
 
-    async def submit_when_read(self, read_large: ReadLarge) -> None:
+    async def submit_when_read(self, gateway: Gateway) -> None:
         request = self.request
         try:
-            self._parsed, content = await read_large(self.endpoint.route, request.body, self.json_size)
+            rest, content = await gateway.read_large(self.endpoint.route, request.body, self.json_size)
+            self._parsed = large_requests.decode(rest)
             self.content = self._apply_parameters(self.endpoint, content)
         except IdunnoError as error:
             return self.failed(error)
@@ -236,13 +239,9 @@ class TensorPrediction(HttpPrediction):
             self.deadline = self.started + min(timeout_us, DEADLINE_MAX_S * 1e6) / 1e6
             self.has_own_deadline = True
         offered = {} if oip.takes_requests(endpoint.route.signature) else oip.model_parameters(self._parsed)
-        if b"?" in target:
-            check_once(offered, query := of_query(target))
-            offered |= query
         self.note = ""
-        if offered:
-            _, declared = signature_and_names(self.service, endpoint)
-            content, self.note = attach(content, offered, declared)
+        if offered or b"?" in target:
+            content, self.note = attach_offered(self.service, endpoint, content, offered, target)
         return content
 
     def write(self, outputs: Outputs) -> None:
@@ -307,3 +306,6 @@ def _parse_size(header: bytes) -> int:
 def _index_entry(route: ModelRoute, request: Request) -> dict[str, str]:
     state = "READY" if route.state == "deployed" else "UNAVAILABLE"
     return {"name": route.model, "version": str(route.version), "state": state, "reason": route.reason_for(request.key)}
+
+
+PROTOCOL: Final = Protocol(lambda gateway: OipRoutes(gateway).routes())

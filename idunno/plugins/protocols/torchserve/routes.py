@@ -13,16 +13,31 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.errors import IdunnoError, ModelFailed, NotFound
-from idunno.gateway.access.clients import UserClients
-from idunno.gateway.http.errors import NoRoute
-from idunno.gateway.http.request import JSON, TEXT, Request
-from idunno.gateway.http.router import FOR_CALLERS, FOR_PREDICT, HttpRoute
-from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs, PackedRows
-from idunno.gateway.inference.service import InferenceService, ModelEndpoint
-from idunno.gateway.protocols.common.bodies import content_of
-from idunno.gateway.protocols.common.predictions import HttpPrediction, check_ready, wait_for_signature
-from idunno.wire.calls import Role
+from idunno.plugins.protocols.interface.data import (
+    Body,
+    IdunnoError,
+    ModelFailed,
+    ModelRoute,
+    NotFound,
+    Outputs,
+    PackedRows,
+)
+from idunno.plugins.protocols.interface.serving import (
+    FOR_CALLERS,
+    FOR_PREDICT,
+    JSON,
+    TEXT,
+    Gateway,
+    HttpPrediction,
+    HttpRoute,
+    ModelEndpoint,
+    NoRoute,
+    Protocol,
+    Request,
+    Role,
+    content_of,
+    wait_for_signature,
+)
 
 BINARY: Final = b"application/octet-stream"
 EXCEPTIONS: Final = {
@@ -42,12 +57,12 @@ class _Bytes(msgspec.Struct, forbid_unknown_fields=True):
     b64: str
 
 
-def routes(service: InferenceService, clients: UserClients) -> Iterator[HttpRoute]:
-    yield HttpRoute("GET", "/ping", partial(_ping, service=service), Role.ANYONE)
-    yield HttpRoute("GET", "/models", partial(_list, service=service), Role.READER, allow=FOR_CALLERS)
+def routes(gateway: Gateway) -> Iterator[HttpRoute]:
+    yield HttpRoute("GET", "/ping", partial(_ping, gateway=gateway), Role.ANYONE)
+    yield HttpRoute("GET", "/models", partial(_list, gateway=gateway), Role.READER, allow=FOR_CALLERS)
     for method in ("POST", "PUT"):  # the `curl -T` of its manual is a PUT
         for path in ("/predictions/{model}", "/predictions/{model}/{version}"):
-            yield HttpRoute(method, path, partial(_predict, service=service), Role.USER, allow=FOR_PREDICT)
+            yield HttpRoute(method, path, partial(_predict, gateway=gateway), Role.USER, allow=FOR_PREDICT)
 
 
 def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
@@ -62,29 +77,29 @@ def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
     return status, msgspec.json.encode({"code": status, "type": name, "message": str(error)}), JSON
 
 
-def _ping(request: Request, service: InferenceService) -> None:
-    check_ready(service, request)
+def _ping(request: Request, gateway: Gateway) -> None:
+    gateway.check_ready(request)
     request.respond(b'{"status":"Healthy"}')
 
 
-def _list(request: Request, service: InferenceService) -> None:
-    service.check_caught_up()
-    names = request.rights.visible(name for name, route in service.backend.routes.items() if route.state == "deployed")
+def _list(request: Request, gateway: Gateway) -> None:
+    gateway.check_caught_up()
+    names = request.rights.visible(name for name, route in gateway.models.items() if route.state == "deployed")
     request.respond_json({"models": [{"modelName": name, "modelUrl": f"{name}.mar"} for name in names]})
 
 
-def _predict(request: Request, service: InferenceService, model: str, version: str = "") -> None:
-    endpoint, number = service.resolve(model), 0
+def _predict(request: Request, gateway: Gateway, model: str, version: str = "") -> None:
+    endpoint, number = gateway.resolve(model), 0
     if version:
         versions = (endpoint.route, *endpoint.route.others)
         if any(route.signature_pending for route in versions):
-            return wait_for_signature(request, partial(_predict, service=service, model=model, version=version))
+            return wait_for_signature(request, partial(_predict, gateway=gateway, model=model, version=version))
         number = next((route.version for route in versions if version in _names(route)), 0)
         if not number:
             raise NoVersion(f"model {model} serves version {_names(endpoint.route)[0]}, not {version[:40]}")
-        endpoint = service.endpoint(model, number)
-    content, note = content_of(service, request, endpoint)
-    prediction = _Prediction(service, request, endpoint, content, number)
+        endpoint = gateway.endpoint(model, number)
+    content, note = content_of(gateway.service, request, endpoint)
+    prediction = _Prediction(gateway.service, request, endpoint, content, number)
     prediction.note = note
     return prediction.submit()
 
@@ -119,3 +134,6 @@ def _as_returned(output: bytes) -> tuple[bytes, bytes]:
         except ValueError, msgspec.ValidationError:  # an object of the model's own
             return output, JSON
     return output, JSON
+
+
+PROTOCOL: Final = Protocol(routes, refusal)

@@ -10,16 +10,16 @@ from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.gateway.control.messages import Address
 from idunno.gateway.http.request import Request
 from idunno.gateway.http.router import HttpRoute
-from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.server import HttpServer
 from idunno.node.directory.config import http_addresses
+from idunno.plugins.protocols.interface.serving import Gateway, Protocol
 from idunno.plugins.protocols.registry import PROTOCOLS
 from idunno.wire.calls import Role
 from tests.support.fake_models import FakePredictions
 from tests.unit.gateway.transport import Client
 
 
-def routes(models: InferenceService, user_calls: object) -> Iterator[HttpRoute]:
+def routes(gateway: Gateway) -> Iterator[HttpRoute]:
     def answer(text: bytes) -> object:
         return lambda request: request.respond(text, kind=b"text/plain")
 
@@ -27,12 +27,15 @@ def routes(models: InferenceService, user_calls: object) -> Iterator[HttpRoute]:
         raise InvalidArgument("no such moon")
 
     yield HttpRoute("GET", "/", answer(b"lunar"), Role.READER)  # type: ignore[arg-type]
-    yield HttpRoute("GET", "/metrics", answer(b"moons %d" % len(models.backend.routes)), Role.READER)  # type: ignore[arg-type]
+    yield HttpRoute("GET", "/metrics", answer(b"moons %d" % len(gateway.models)), Role.READER)  # type: ignore[arg-type]
     yield HttpRoute("POST", "/land", failing, Role.READER)
 
 
 def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
     return 418, json.dumps({"mayday": str(error)}).encode(), b"application/moon"
+
+
+PROTOCOL = Protocol(routes, refusal)
 
 
 @pytest.fixture(autouse=True)

@@ -15,11 +15,9 @@ from typing import Any, Final, Literal
 import msgspec
 from msgspec import UNSET, Struct
 
-from idunno.base.errors import IdunnoError
-from idunno.base.structs import decode_json
-from idunno.base.text import join_notes
-from idunno.models.openai import ApiError
 from idunno.plugins.protocols.chat_apis.core.requests import Json
+from idunno.plugins.protocols.interface.data import ApiError, IdunnoError, join_notes
+from idunno.plugins.protocols.json_values import decode_json
 
 CHARACTERS_MAX: Final = 4 * 2**20
 """Of one response: about a million tokens."""

@@ -6,12 +6,10 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.errors import IdunnoError
-from idunno.base.text import join_notes
-from idunno.models.openai import status_of
 from idunno.plugins.protocols.chat_apis.core.answers import Block, Events, Writer, bad_answer
 from idunno.plugins.protocols.chat_apis.core.messages import MessagesRequest
 from idunno.plugins.protocols.chat_apis.core.requests import Json
+from idunno.plugins.protocols.interface.data import IdunnoError, join_notes, openai
 
 SIGNATURE: Final = "unsigned"
 """Clients drop thinking without a signature. It is never checked."""
@@ -32,7 +30,7 @@ _ERRORS: Final = {
 
 
 def error_body(error: IdunnoError) -> Json:
-    status = status_of(error)
+    status = openai.status_of(error)
     kind = _ERRORS.get(status, "api_error" if status >= 500 else "invalid_request_error")
     return {"type": "error", "error": {"type": kind, "message": str(error)}}
 

@@ -7,8 +7,6 @@ from typing import Annotated, Final, Literal
 import msgspec
 from msgspec import Meta, Struct
 
-from idunno.models import request_fields
-from idunno.models.openai import PREFILL, ApiError
 from idunno.plugins.protocols.chat_apis.core import requests
 from idunno.plugins.protocols.chat_apis.core.requests import (
     Content,
@@ -20,6 +18,7 @@ from idunno.plugins.protocols.chat_apis.core.requests import (
     text_part,
     unsupported,
 )
+from idunno.plugins.protocols.interface.data import ApiError, openai, request_fields
 
 _NOT_IMPLEMENTED: Final = dict.fromkeys(
     ("container", "mcp_servers", "compaction", "thread", "resumption", "fallbacks"), ()
@@ -124,7 +123,7 @@ def to_chat(body: Json, asked: MessagesRequest, *, is_gguf: bool) -> Json:
     if form := asked.output_config.format or asked.output_format:
         chat["response_format"] = requests.schema_format(form, "output_config.format")
     if is_gguf and has_prefill(chat):
-        chat[PREFILL] = True
+        chat[openai.PREFILL] = True
     return chat
 
 

@@ -9,8 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.models import request_fields
-from idunno.models.openai import ApiError
+from idunno.plugins.protocols.interface.data import ApiError, request_fields
 
 type Json = dict[str, Any]
 type Content = str | list[Json]

@@ -7,12 +7,11 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.base.errors import IdunnoError
-from idunno.models.openai import error_body, status_of
 from idunno.plugins.protocols.chat_apis.core import responses
 from idunno.plugins.protocols.chat_apis.core.answers import Block, Events, Writer, bad_answer
 from idunno.plugins.protocols.chat_apis.core.requests import Json, given
 from idunno.plugins.protocols.chat_apis.core.responses import CustomTool, Function, ResponsesRequest
+from idunno.plugins.protocols.interface.data import IdunnoError, openai
 
 _ECHOED: Final[Json] = {
     **dict.fromkeys(("model", "instructions", "max_output_tokens", "temperature", "top_p", "reasoning")),
@@ -102,10 +101,10 @@ class ResponseWriter(Writer):
 
     def failed(self, error: IdunnoError) -> Events:
         """OpenAI's clients raise only for the inner `error`. Codex reads the second event."""
-        fields = error_body(error)["error"]
+        fields = openai.error_body(error)["error"]
         yield {**fields, "type": "error", "error": fields}
         is_too_long = fields["code"] == "context_length_exceeded"
-        code = fields["code"] if is_too_long else _FAILURES.get(status_of(error), "server_error")
+        code = fields["code"] if is_too_long else _FAILURES.get(openai.status_of(error), "server_error")
         response = self._response("failed") | {"error": {"code": code, "message": str(error)}}
         yield {"type": "response.failed", "response": response}
 

@@ -9,8 +9,6 @@ from typing import Annotated, Final, Literal
 import msgspec
 from msgspec import Meta, Struct
 
-from idunno.models import request_fields
-from idunno.models.openai import ApiError
 from idunno.plugins.protocols.chat_apis.core import requests
 from idunno.plugins.protocols.chat_apis.core.requests import (
     STATELESS,
@@ -23,6 +21,7 @@ from idunno.plugins.protocols.chat_apis.core.requests import (
     text_part,
     unsupported,
 )
+from idunno.plugins.protocols.interface.data import ApiError, request_fields
 
 _NEED_STATE: Final = dict.fromkeys(("previous_response_id", "conversation", "prompt"), ())
 _NOT_IMPLEMENTED: Final[request_fields.Defaults] = {

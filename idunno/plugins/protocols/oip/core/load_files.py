@@ -6,8 +6,8 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.base.errors import InvalidArgument
-from idunno.base.structs import decode_json
+from idunno.plugins.protocols.interface.data import InvalidArgument
+from idunno.plugins.protocols.json_values import decode_json
 
 FILE: Final = "file:"
 UNSUPPORTED_SETTINGS: Final = ("ensemble_scheduling", "sequence_batching", "reshape", "label_filename")

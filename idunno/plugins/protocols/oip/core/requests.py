@@ -20,25 +20,30 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from idunno.base.errors import DecodeError, InvalidArgument, NotReady, TooLarge
-from idunno.base.structs import json_or_text
-from idunno.gateway.inference.core.packing import ITEM_BYTES, STRUCT_CODES
-from idunno.gateway.inference.core.request import ROWS_MAX, Body, ModelRoute, PackedRows
-from idunno.inputs.common.column_matching import column_spec, fold_name
-from idunno.models import results
-from idunno.models.options import typed_kind
-from idunno.models.parameters import CONTRIBUTION_OUTPUTS
-from idunno.models.signature import (
+from idunno.plugins.protocols.interface.data import (
     BYTES,
+    CONTRIBUTION_OUTPUTS,
     IMAGE,
+    ITEM_BYTES,
     JSON,
+    ROWS_MAX,
+    STRUCT_CODES,
     TEXT,
+    Body,
+    DecodeError,
+    InvalidArgument,
+    ModelRoute,
+    NotReady,
+    PackedRows,
     Signature,
     TensorSpec,
+    TooLarge,
     declares_tensors,
     row_size,
     takes_raw,
+    typed_json_kind,
 )
+from idunno.plugins.protocols.json_values import json_or_text
 
 DATATYPES: Final = {
     "bool": "BOOL",
@@ -49,7 +54,7 @@ DATATYPES: Final = {
 }
 """Every other type is BYTES: strings, and non-tensor values as JSON strings."""
 TYPES: Final = {name: type_ for type_, name in DATATYPES.items()} | {"BYTES": TEXT}
-ITEM_CODES: Final = results.CODES
+ITEM_CODES: Final = {"bool": "?", **STRUCT_CODES}
 APPLICATION: Final = "application"
 """The kind of a signature whose tensors always become rows, since several models read them."""
 OUTPUTS_MAX: Final = 1000
@@ -292,9 +297,7 @@ def _kind_of(found: Sequence[Values], signature: Signature) -> str:
     precision, floats = _precision(signature), {one.type for one in found if one.type.startswith("float")}
     if not precision or not floats or floats == {"float64"} == {precision}:
         return "json"
-    types = {fold_name(one.name): one.type for one in found}
-    names = column_spec(signature).names if len(found) > 1 else ()
-    return typed_kind("json", [types.get(fold_name(name), "") for name in names] or [one.type for one in found])
+    return typed_json_kind(signature, [(one.name, one.type) for one in found])
 
 
 def _fit_inputs(found: list[Values], specs: Sequence[TensorSpec]) -> bool:

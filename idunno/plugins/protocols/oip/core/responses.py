@@ -13,11 +13,17 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.base.errors import InvalidArgument, ModelFailed
-from idunno.gateway.inference.core.packing import ITEM_BYTES
-from idunno.gateway.inference.core.request import ModelRoute, Outputs, Tensor
-from idunno.models.signature import TEXT, call_timeout_s
-from idunno.models.timeouts import how_to_raise
+from idunno.plugins.protocols.interface.data import (
+    ITEM_BYTES,
+    TEXT,
+    InvalidArgument,
+    ModelFailed,
+    ModelRoute,
+    Outputs,
+    Tensor,
+    call_timeout_s,
+    how_to_raise,
+)
 from idunno.plugins.protocols.oip.core.requests import (
     ITEM_CODES,
     LENGTH,

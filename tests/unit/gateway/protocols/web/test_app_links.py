@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from idunno.gateway.app_links import LinkServer
 from idunno.gateway.control.messages import Address, AppLink
 from idunno.gateway.http.memory import Memory
-from idunno.plugins.protocols.oip.routes import read_here
+from idunno.gateway.reader_process import read_here
 from tests.unit.gateway.protocols.web.front import KEY
 
 TO_APP, TO_MODEL = AppLink("page", "shop", is_web_app=True), AppLink("page", "digits")

@@ -17,7 +17,7 @@ from idunno.gateway.inference.core.request import DEADLINE_MAX_S
 from idunno.plugins.protocols.grpc.connection import STREAMING_MAX
 from idunno.plugins.protocols.grpc.messages import MESSAGES
 from idunno.plugins.protocols.grpc.routes import _as_binary_request
-from tests.unit.gateway.http2.grpc_client import Client, infer
+from tests.unit.plugins.protocols.grpc.grpc_client import Client, infer
 
 CHECK, WATCH = "/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"
 REFLECT = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"

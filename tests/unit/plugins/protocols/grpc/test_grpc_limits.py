@@ -5,9 +5,12 @@ from __future__ import annotations
 import pytest
 from h2.settings import SettingCodes
 
-from tests.unit.gateway.http2.grpc_client import Client, infer
+from tests.unit.plugins.protocols.grpc.grpc_client import Client, infer
 
-pytestmark = pytest.mark.usefixtures("little_credit")
+
+@pytest.fixture(autouse=True)
+def little_credit(monkeypatch):
+    monkeypatch.setattr("idunno.gateway.http2.frames.CREDIT_MAX", 100)
 
 
 def test_a_client_may_answer_each_frame_with_updates_and_a_ping():
