@@ -3,6 +3,8 @@
 from typing import Final
 
 VERSION: Final = "0.9.0"
+OLDEST_PEER: Final = "0.8.0"
+"""Nodes and clients of earlier releases are refused at the greeting (wire/codec.py)."""
 NODE_PYTHON: Final = "3.14"
 """The Python that nodes run on. A client may have a newer one (decision 119)."""
 REPLACED: Final = "another release of idunno was installed while it ran"

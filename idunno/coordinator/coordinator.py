@@ -8,6 +8,7 @@
 #         refused, the first may still take effect.
 # Rule 3: A caller that gives up reports what it waited for: NoQuorum when certainly nothing
 #         happened, DeadlineExceeded when something may have.
+# Rule 4: Below STATE_MACHINE_VERSION_FLOOR, commands wait for the one that raises the version.
 from __future__ import annotations
 
 import asyncio
@@ -43,6 +44,7 @@ from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.dataset_commands import CompleteSplit
 from idunno.coordinator.state_machine.schema.length_limits import check_lengths
 from idunno.coordinator.state_machine.schema.names import is_task_output
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION_FLOOR
 from idunno.coordinator.state_machine.schema.results import convert
 from idunno.wire.attempts import Attempts
 from idunno.wire.calls import Actor, Call, Method, Peers, left_s
@@ -120,6 +122,7 @@ class Coordinator:
             return self.propose_here(command, actor=actor, request=request, timeout_s=left_s)
 
         def there(leader: NodeId, left_s: float) -> Awaitable[Proposed]:
+            self._check_floor(command)  # a leader of 0.8.0 does not
             sent = Propose(c.encode_command(command), request)
             return self._peers.to(leader).call(PROPOSE, sent, timeout_s=left_s, actor=actor)
 
@@ -144,17 +147,16 @@ class Coordinator:
                 "(`idunno trash empty`), or free space on that disk"
             )
         try:
-            self._check_rights(command, actor)
-        except PermissionDenied, Conflict:
+            self._check_against_state(command, actor)
+        except PermissionDenied, Conflict, Unavailable:
             # This leader may be new, and its state machine may lag. Catch up before refusing, so
             # that the refusal is certainly right.
             end_s = _now_s() + timeout_s
             index = await self.driver.read_index(timeout_s)
             await self.driver.applied(index, _remaining_s(end_s))
-            self._check_rights(command, actor)
+            self._check_against_state(command, actor)
             timeout_s = _remaining_s(end_s)
-        key = actor.key if self.machine.roster.machine_version >= 7 else ""
-        entry = c.Entry(c.FORMAT, max(0, self.now_ms()), actor.name, actor.role.value, request, command, key)
+        entry = c.Entry(c.FORMAT, max(0, self.now_ms()), actor.name, actor.role.value, request, command, actor.key)
         payload = c.encode_entry(entry)
         index, copies, applied = await self.driver.propose(payload, timeout_s, deferrable=is_deferrable(command))
         if not isinstance(applied, Applied):
@@ -163,7 +165,17 @@ class Coordinator:
             raise applied.error
         return Proposed(index, copies, applied.result)
 
-    def _check_rights(self, command: c.Command, actor: Actor) -> None:
+    @property
+    def is_below_floor(self) -> bool:
+        """Also while this node has not yet applied the entry that has raised the version."""
+        return self.machine.roster.machine_version < STATE_MACHINE_VERSION_FLOOR
+
+    def _check_floor(self, command: c.Command) -> None:
+        if self.is_below_floor and not isinstance(command, c.RaiseVersion):
+            raise Unavailable(f"the cluster has not yet reached state machine version {STATE_MACHINE_VERSION_FLOOR}")
+
+    def _check_against_state(self, command: c.Command, actor: Actor) -> None:
+        self._check_floor(command)
         permissions.check(command, actor, self.machine)
         check_aliases(command, actor, self.machine)
 

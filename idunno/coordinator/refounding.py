@@ -22,7 +22,13 @@ from idunno.coordinator.state_machine.domain_changes import mark_keys_exposed
 from idunno.coordinator.state_machine.job_changes import drop_input
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.domains import KEY_HOLDER
-from idunno.coordinator.state_machine.schema.records import NodeRecord, TokenRecord, UserRecord, deployer_of
+from idunno.coordinator.state_machine.schema.records import (
+    STATE_MACHINE_VERSION_FLOOR,
+    NodeRecord,
+    TokenRecord,
+    UserRecord,
+    deployer_of,
+)
 from idunno.coordinator.state_machine.state.ledger import FINISHED
 from idunno.coordinator.state_machine.state.roster import Roster, RosterState
 
@@ -44,10 +50,9 @@ def refound(machine: ClusterStateMachine, founding: Founding, at_ms: int, *, job
     old = machine.roster
     machine.advance_time(at_ms)
     now_ms = machine.now_ms
+    version = max(old.machine_version, STATE_MACHINE_VERSION_FLOOR)
     machine.roster = Roster(
-        RosterState(
-            founding.cluster, founding.cluster_key, old.machine_version, founding.nodes, founding.users, founding.tokens
-        )
+        RosterState(founding.cluster, founding.cluster_key, version, founding.nodes, founding.users, founding.tokens)
     )
     staying = {node.node for node in founding.nodes}
     machine.domain.record = replace(machine.domain.record, trial=None, trial_ms=0)

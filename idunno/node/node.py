@@ -41,6 +41,7 @@ from idunno.node.app_stops import AppStops
 from idunno.node.directory.config import STOP_S, NodeConfig, parse_address
 from idunno.node.members.discovery import MEET_S, ask_seed, ask_until_answered, meet_newcomers
 from idunno.node.members.introduction import REFUSALS, catch_up
+from idunno.node.members.version_floor import reach_floor
 from idunno.node.platform import Platform
 from idunno.node.stop_steps import STEP_S, StopSteps
 from idunno.wire.calls import Call, Empty, Lane
@@ -408,9 +409,10 @@ class Node(AdminParts):
         await catch_up(self.driver, self.coordinator)
         config = self.config
         command = UpdateNode(self.me, config.address, self.boot, self._cores.slots, config.zone, VERSION)
-        if self.user_code.containers is not None:
-            await self.user_code.containers.check()  # without a report, it would lose its containers
         try:
+            await reach_floor(self.coordinator, self.peers, self.known.members)
+            if self.user_code.containers is not None:
+                await self.user_code.containers.check()  # without a report, it would lose its containers
             await self.introduction.run(command, self._caught_up)
         except REFUSALS as error:
             self.fail(error)

@@ -301,7 +301,7 @@ class Parts:
         self.resources = Resources(
             checked_labels(config.labels), config.cores or platform.cores, platform.memory_bytes, devices
         )
-        self.introduction = Introduction(self.resources, self.coordinator, applier)
+        self.introduction = Introduction(self.resources, self.coordinator)
         self.user_code = UserCode(
             self.context, config, self.introduction, sandboxes=platform.sandboxes, cores=config.cores or platform.cores
         )

@@ -25,8 +25,6 @@ BODY_BYTES_MAX: Final = 512 * 1024
 """One frame's body. A heartbeat waits for at most one of these to pass: 4 ms on a gigabit link.
 Each frame costs both ends about 150 us, whatever its size: with half of this a put took a tenth
 more CPU time."""
-BODY_BYTES_ASSUMED: Final = 256 * 1024
-"""What the other side accepts until its greeting has come."""
 HEADER_BYTES_MAX: Final = 1024 * 1024
 """One frame's MessagePack header: a batch of log entries, or a page of a listing."""
 STREAM_CREDIT_BYTES: Final = 2 * 1024 * 1024

@@ -20,17 +20,19 @@ from idunno.base.errors import (
     DecodeError,
     Exhausted,
     IdunnoError,
+    Incompatible,
     InvalidArgument,
     Unavailable,
     Unconfirmed,
 )
-from idunno.wire.calls import BODY_BYTES_ASSUMED, BODY_BYTES_MAX, Actor, Empty, Item, Method, Stream
-from idunno.wire.codec import DEADLINE_MS_MAX, Greeting, decode, decode_error, encode, encode_request
+from idunno.base.version import OLDEST_PEER
+from idunno.wire.calls import Actor, Empty, Item, Method, Stream
+from idunno.wire.codec import DEADLINE_MS_MAX, Greeting, decode, decode_error, encode, encode_greeting, encode_request
 from idunno.wire.connection import Link
 from idunno.wire.deadlines import Deadlines
 from idunno.wire.frames import Frame, Kind
 from idunno.wire.stalls import StallTimeout, Traffic
-from idunno.wire.streams import Inbox, Outbox, cost, framed, parts
+from idunno.wire.streams import Inbox, Outbox, cost, framed
 
 CALLS_MAX: Final = 1024
 """Calls in progress on one connection. The serving side has the same bound."""
@@ -98,8 +100,6 @@ class Connection:
         self._pending: dict[int, _Pending] = {}
         self._deadlines = Deadlines(self._pending, self._expire)
         self._last = 0  # the newest request number
-        self._greeted = False
-        self.body_bytes_max = BODY_BYTES_ASSUMED  # until the other side greets
         self._ready = asyncio.Event()  # set when it is greeted or closed
         self._why: IdunnoError | None = None  # why it was closed
 
@@ -171,7 +171,7 @@ class Connection:
             self._why = error
             link.close()
             return
-        link.send(Kind.NOTIFY, 0, encode(Greeting(body_bytes_max=BODY_BYTES_MAX, echoes=True)))
+        link.send(Kind.NOTIFY, 0, encode_greeting())
 
     def received(self, frame: Frame) -> None:
         kind, number = frame.kind, frame.request
@@ -305,13 +305,15 @@ class Connection:
         return number
 
     def _greeting(self, greeting: Greeting) -> None:
-        if greeting.name and not self._greeted:
+        if greeting.name and not self.name:
             self.name = greeting.name
             self.label = f"{greeting.name[:NAME_MAX]} at {self.label}"
-        self.body_bytes_max = greeting.takes_bytes()
-        if self.traffic is not None:
-            self.traffic.has_echoes = greeting.echoes
-        self._greeted = True
+        if greeting.is_too_old and self._link is not None:
+            self._why = Incompatible(
+                f"node {self.label} runs a release before {OLDEST_PEER}: upgrade all nodes to {OLDEST_PEER} first, "
+                "or stop them all before you start them with this release; see `idunno docs upgrade`"
+            )
+            self._link.close()
         self._ready.set()
 
     def _stream_frame(self, frame: Frame) -> None:
@@ -359,15 +361,14 @@ class ClientStream[A: msgspec.Struct](_Pending):
         has responded, items are dropped."""
         content = framed(self.what, note, body)
         assert not self._ended, "item after end()"
-        for part in parts(content, self._connection.body_bytes_max):
-            if not await self._outbox.reserve(cost(note, part)):
-                return
-            try:
-                await self._connection.until_writable(self)
-            except Unavailable as error:  # the request itself was sent long ago
-                raise self._error or DeadlineExceeded(str(error)) from None
-            if not self._ended:  # another task may have ended the stream meanwhile
-                self._connection.send(self, Kind.ITEM, note, part)
+        if not await self._outbox.reserve(cost(note, content)):
+            return
+        try:
+            await self._connection.until_writable(self)
+        except Unavailable as error:  # the request itself was sent long ago
+            raise self._error or DeadlineExceeded(str(error)) from None
+        if not self._ended:  # another task may have ended the stream meanwhile
+            self._connection.send(self, Kind.ITEM, note, content)
 
     async def end(self) -> None:
         if not self._ended:

@@ -10,8 +10,8 @@ from typing import Annotated, Any, Final
 import msgspec
 
 from idunno.base.errors import DecodeError, IdunnoError, from_code
-from idunno.wire.calls import BODY_BYTES_ASSUMED, BODY_BYTES_MAX, Role
-from idunno.wire.frames import VERSION
+from idunno.base.version import VERSION
+from idunno.wire.calls import BODY_BYTES_MAX, Role
 
 DEADLINE_MS_MAX: Final = 7 * 24 * 3600 * 1000
 """The longest time that a call may be in progress: a week. That is longer than any long poll or
@@ -43,22 +43,24 @@ class ErrorHead(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Greeting(msgspec.Struct, frozen=True):
-    """Header of NOTIFY 0, the first frame of either side. It introduces the sender, for error
-    messages and logs.
-
-    No field may be called `records` or `near`: earlier releases take those for offers to leave TLS.
-    """
+    """Header of NOTIFY 0, the first frame of the caller, and then of the node that admits it."""
 
     name: str = ""
-    wire: int = VERSION
-    body_bytes_max: int = BODY_BYTES_ASSUMED
-    """The largest body of a frame that this side takes."""
+    """Of a node that is called, for error messages and logs."""
+    release: str = ""
+    """Release 0.8.0 names none. The next release can refuse it by that."""
     echoes: bool = False
-    """Whether this side returns echoes (stalls.py)."""
+    """Whether this side returns echoes (stalls.py), as all releases from 0.8.0 on do."""
+    body_bytes_max: int = BODY_BYTES_MAX
+    """Release 0.8.0 sends smaller frames unless it is told this."""
 
-    def takes_bytes(self) -> int:
-        """The largest body that may be sent to the side that greeted so."""
-        return min(BODY_BYTES_MAX, max(BODY_BYTES_ASSUMED, self.body_bytes_max))
+    @property
+    def is_too_old(self) -> bool:
+        return not self.echoes
+
+
+def encode_greeting(name: str = "") -> bytes:
+    return encode(Greeting(name, VERSION, echoes=True))
 
 
 def encode(message: object) -> bytes:

@@ -36,8 +36,7 @@ copy."""
 
 class Kind(enum.IntEnum):
     """The purpose of a frame. The caller sends REQUEST, CANCEL and NOTIFY. The handler's side sends
-    RESPONSE and ERROR. Both send the others. 9 and 10 stay unused: releases up to commit c815427
-    leave TLS by them."""
+    RESPONSE and ERROR. Both send the others."""
 
     REQUEST = 1
     RESPONSE = 2

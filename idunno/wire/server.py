@@ -32,12 +32,14 @@ from idunno.base.errors import (
     DecodeError,
     Exhausted,
     IdunnoError,
+    Incompatible,
     Unauthenticated,
     Unavailable,
 )
 from idunno.base.os_errors import reason
+from idunno.base.version import OLDEST_PEER, VERSION
 from idunno.wire.calls import BODY_BYTES_MAX, HEADER_BYTES_MAX, Actor, Empty, Handler, Listener, Method, Peer, Role
-from idunno.wire.codec import Greeting, encode
+from idunno.wire.codec import Greeting, decode, encode_greeting
 from idunno.wire.connection import CLOSE_S, Link, Wire
 from idunno.wire.frames import Frame, FrameDecoder, Kind
 from idunno.wire.listening.strangers import QuietLog, address_of, to_displace
@@ -310,7 +312,7 @@ class _Channel:
         self.decoder = FrameDecoder(_ANONYMOUS_HEADER_BYTES_MAX, 0)
         self._server, self._limits = server, limits
         self._since = self._heard = asyncio.get_running_loop().time()  # before the handshake
-        self._said_something = False
+        self._is_greeted = False
         self._timer: asyncio.TimerHandle | None = None
 
     def opened(self, link: Link, transport: asyncio.BaseTransport | None) -> None:
@@ -324,15 +326,17 @@ class _Channel:
             return
         if not self.anonymous:
             self.decoder.header_bytes_max, self.decoder.body_bytes_max = HEADER_BYTES_MAX, BODY_BYTES_MAX
-        link.send(Kind.NOTIFY, 0, encode(Greeting(self._server.name, body_bytes_max=BODY_BYTES_MAX, echoes=True)))
         self._timer = asyncio.get_running_loop().call_at(self._since + self._limits.first_frame_s, self._check)
 
     def received(self, frame: Frame) -> None:
-        if self.serving is not None:
-            self._said_something = True
-            if self.anonymous:
-                self._heard = asyncio.get_running_loop().time()
+        if self.serving is None:
+            return
+        if self.anonymous:
+            self._heard = asyncio.get_running_loop().time()
+        if self._is_greeted:
             self.serving.received(frame)
+        else:
+            self._answer_greeting(frame, self.serving.link)
 
     def lost(self, error: IdunnoError) -> None:
         if self._timer is not None:
@@ -349,11 +353,26 @@ class _Channel:
         if self.link is not None:
             self.link.close(error)
 
+    def _answer_greeting(self, frame: Frame, link: Link) -> None:
+        """The caller waits for this answer, so one that is refused here has sent no request."""
+        if frame.kind is not Kind.NOTIFY or frame.request:
+            raise DecodeError(f"the first frame is a {frame.kind.name} frame, not a greeting")
+        if decode(frame.header, Greeting).is_too_old:
+            self.refuse(
+                Incompatible(
+                    f"node {self._server.name} runs idunno {VERSION}, which refuses releases before {OLDEST_PEER}: "
+                    f"upgrade idunno on this machine to {VERSION}"
+                )
+            )
+        else:
+            self._is_greeted = True
+            link.send(Kind.NOTIFY, 0, encode_greeting(self._server.name))
+
     def _check(self) -> None:
         """Cut a connection that sends nothing. Check an anonymous one again later."""
         assert self.serving is not None
         loop = asyncio.get_running_loop()
-        if not self._said_something:
+        if not self._is_greeted:
             self.refuse(DecodeError(f"nothing was received for {self._limits.first_frame_s:g} s"))
             return
         if self.anonymous:

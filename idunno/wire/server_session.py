@@ -31,13 +31,13 @@ from idunno.base.errors import (
     Unavailable,
 )
 from idunno.base.version import REPLACED, is_replaced
-from idunno.wire.calls import BODY_BYTES_ASSUMED, Actor, Empty, Handler, Item, Listener, Method, Peer, Reply, Role
-from idunno.wire.codec import Greeting, RequestHead, decode, encode, encode_error
+from idunno.wire.calls import Actor, Empty, Handler, Item, Listener, Method, Peer, Reply, Role
+from idunno.wire.codec import RequestHead, decode, encode, encode_error
 from idunno.wire.connection import Link
 from idunno.wire.deadlines import Deadlines
 from idunno.wire.frames import Frame, Kind, frozen
 from idunno.wire.stalls import StallTimeout
-from idunno.wire.streams import Inbox, Outbox, cost, frame_fits, framed, parts
+from idunno.wire.streams import Inbox, Outbox, cost, frame_fits, framed
 
 log = logging.getLogger("idunno.wire")
 
@@ -133,13 +133,12 @@ class ServerCall[Q: msgspec.Struct]:
 
     async def send(self, body: Buffer = b"", note: bytes = b"") -> None:
         content, link = framed(self.method.name, note, body), self.session.link
-        for part in parts(content, self.session.body_bytes_max):
-            if not await self.outbox.reserve(cost(note, part)):
-                return
-            if link.paused:
-                await link.writable()
-            if not self.answered:
-                link.send(Kind.ITEM, self.number, note, part)
+        if not await self.outbox.reserve(cost(note, content)):
+            return
+        if link.paused:
+            await link.writable()
+        if not self.answered:
+            link.send(Kind.ITEM, self.number, note, content)
 
     def stall_timeout(self, limit_s: float) -> StallTimeout:
         return StallTimeout(limit_s, lambda: self.session.link.traffic)
@@ -159,7 +158,6 @@ class Serving:
 
     def __init__(self, dispatch: Dispatch, link: Link, peer: Peer) -> None:
         self.link, self.peer = link, peer
-        self.body_bytes_max = BODY_BYTES_ASSUMED  # until the other side greets
         self.held = 0  # bytes, see HELD_BYTES_MAX
         self.loop = asyncio.get_running_loop()
         self.calls: dict[int, ServerCall[Any]] = {}
@@ -215,12 +213,6 @@ class Serving:
             self.link.send(Kind.ERROR, frame.request, encode_error(error))
 
     def _told(self, frame: Frame) -> None:
-        if not frame.request:
-            greeting = decode(frame.header, Greeting)
-            self.body_bytes_max = greeting.takes_bytes()
-            if self.link.traffic is not None:
-                self.link.traffic.has_echoes = greeting.echoes
-            return
         self._check_number(frame.request)
         try:
             if not self._heard(frame):

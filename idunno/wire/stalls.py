@@ -18,7 +18,7 @@ STILL_S: Final = 3.0
 RECEIPT: Final = b"\x00"
 ECHO: Final = b"\x01"
 ECHO_REPLY: Final = b"\x02"
-"""The headers of the credit frames for request 0. Releases before 0.8.0 ignore these frames."""
+"""The headers of the credit frames for request 0."""
 
 
 class Traffic:
@@ -28,8 +28,6 @@ class Traffic:
     def __init__(self, send: Callable[[bytes], None], send_in_turn: Callable[[bytes], None]) -> None:
         self.moved_s = -math.inf
         """The loop time when data last arrived, on either side."""
-        self.has_echoes = False
-        """Whether the other side returns echoes. Without them, no queue can be seen."""
         self.is_reading = True
         """Otherwise receipts wait unread."""
         self._send, self._send_in_turn = send, send_in_turn
@@ -64,17 +62,14 @@ class Traffic:
 
     def track(self, message: int) -> None:
         """Remember the hash of a message that was just sent, until it has arrived."""
-        if self.has_echoes:
-            self._after_echo.add(message)
-            self._begin_echo()
+        self._after_echo.add(message)
+        self._begin_echo()
 
     def is_under_way(self, message: int) -> bool:
         return message in self._before_echo or message in self._after_echo
 
     def has_moving_queue(self) -> bool:
         """Whether an echo is held up by data that moves. Sends one if none is under way."""
-        if not self.has_echoes:
-            return False
         echo_s, now_s = self._begin_echo(), self._now_s()
         is_moving = now_s - self.moved_s < STILL_S or not self.is_reading
         return is_moving and now_s - echo_s >= CHECK_S / 2

@@ -31,14 +31,6 @@ def cost(note: bytes, body: bytes | memoryview) -> int:
     return len(note) + len(body) + ITEM_OVERHEAD_BYTES
 
 
-def parts(body: bytes | memoryview, bytes_max: int) -> list[bytes | memoryview]:
-    """`body` in as few parts as frames of `bytes_max` need. An empty one is one part."""
-    if len(body) <= bytes_max:
-        return [body]
-    view = memoryview(body)
-    return [view[at : at + bytes_max] for at in range(0, len(view), bytes_max)]
-
-
 def frame_fits(header: bytes, body: bytes | memoryview) -> bool:
     return len(header) <= HEADER_BYTES_MAX and len(body) <= BODY_BYTES_MAX
 

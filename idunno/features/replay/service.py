@@ -29,7 +29,7 @@ from idunno.models.hosted.web import WEB
 from idunno.models.signature import Signature
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api import replay as api
-from idunno.wire.calls import BODY_BYTES_ASSUMED, Call, Empty, Lane, Method, Role, receive_all
+from idunno.wire.calls import BODY_BYTES_MAX, Call, Empty, Lane, Method, Role, receive_all
 from idunno.wire.fan_out import ask_all
 from idunno.worker.hosting.channels import ProcessChannel
 from idunno.worker.hosting.replays import VersionRefused
@@ -131,8 +131,8 @@ class ReplayService:
         found = [self._ended[call.request].records] if call.request in self._ended else []
         found += [_records_in(one) for one in self._node.channels if AskRecords(one.model, one.version) == call.request]
         content = memoryview(msgspec.msgpack.encode(_recent(chain(*found))))
-        for at in range(0, len(content), BODY_BYTES_ASSUMED):
-            await call.send(content[at : at + BODY_BYTES_ASSUMED])
+        for at in range(0, len(content), BODY_BYTES_MAX):
+            await call.send(content[at : at + BODY_BYTES_MAX])
         return Empty()
 
     def _keep(self, channel: ProcessChannel) -> None:

@@ -11,13 +11,10 @@ import msgspec
 
 from idunno.base.errors import Conflict, IdunnoError, Incompatible, InvalidArgument, NotFound, PermissionDenied
 from idunno.consensus.driver import RaftDriver
-from idunno.coordinator.applier import Applier
 from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.state_machine.schema.commands import UpdateNode
-from idunno.coordinator.state_machine.schema.effects import RosterChanged
-from idunno.models.hosted.containers import CONTAINERS_SINCE
 from idunno.models.hosted.devices import Device
-from idunno.models.hosted.needs import NEEDS_SINCE, UNREPORTED, ContainerSupport, Resources
+from idunno.models.hosted.needs import ContainerSupport, Resources
 from idunno.wire.attempts import Attempts
 from idunno.wire.calls import Actor, Role
 
@@ -47,16 +44,14 @@ async def catch_up(driver: RaftDriver, coordinator: Coordinator) -> None:
 
 
 class Introduction:
-    """Registers this process in the roster, and again whenever it has more to say about its
-    resources: after a change, or after an upgrade that lets the roster hold them."""
+    """Registers this process in the roster, and again whenever its resources change."""
 
-    def __init__(self, resources: Resources, coordinator: Coordinator, applier: Applier) -> None:
+    def __init__(self, resources: Resources, coordinator: Coordinator) -> None:
         self._resources, self._coordinator = resources, coordinator
         self._sent: Resources | None = None
         self._is_due = asyncio.Event()
         self.is_current = asyncio.Event()
-        """Set while the roster has all that it can hold."""
-        applier.subscribe(self._compare, RosterChanged)
+        """Set while the roster has them."""
 
     def report_containers(self, support: ContainerSupport) -> None:
         self._resources = msgspec.structs.replace(self._resources, containers=support)
@@ -76,24 +71,15 @@ class Introduction:
 
     async def _send(self, command: UpdateNode) -> None:
         self._is_due.clear()
-        self._sent = self._storable()
+        self._sent = self._resources
         await _register(msgspec.structs.replace(command, resources=self._sent), self._coordinator)
         if not self._is_due.is_set():
             self.is_current.set()
 
-    def _compare(self, *_: object) -> None:
-        if self._storable() != self._sent:
+    def _compare(self) -> None:
+        if self._resources != self._sent:
             self.is_current.clear()
             self._is_due.set()
-
-    def _storable(self) -> Resources:
-        """An older node would stop at a field that it does not know."""
-        version = self._coordinator.machine.roster.machine_version
-        if version < NEEDS_SINCE:
-            return UNREPORTED
-        if version < CONTAINERS_SINCE:
-            return msgspec.structs.replace(self._resources, containers=None)
-        return self._resources
 
 
 async def _register(command: UpdateNode, coordinator: Coordinator) -> None:

@@ -13,7 +13,7 @@ from idunno.sdfs.core.api import Waiting, WriteBlock, WriteBlockResponse
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.node.chain import Copy, LocalCopy, RemoteCopies
 from idunno.sdfs.store.blocks import BlockStore
-from idunno.wire.calls import BODY_BYTES_ASSUMED, Call, Item, Peers
+from idunno.wire.calls import BODY_BYTES_MAX, Call, Item, Peers
 
 
 class Reception:
@@ -72,7 +72,7 @@ class Reception:
                 # here.
                 for copy in reversed(copies):
                     await copy.append(item.body)
-            if len(item.body) >= BODY_BYTES_ASSUMED or (item.body and received == size):
+            if len(item.body) >= BODY_BYTES_MAX // 2 or (item.body and received == size):
                 advanced_s = now_s()
 
     async def _next_item(self, advanced_s: float) -> Item | None:

@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
@@ -58,9 +59,19 @@ class Mixed(Cluster):
         return self.old_command("up", "--nodes", str(self.nodes), *place)
 
     def old_command(self, *words: str, timeout_s: float = 90) -> str:
-        environment = {**self.environment(), "PYTHONPATH": str(self.old)}
+        return self._run_old("-m", "idunno", *words, timeout_s=timeout_s)
+
+    def old_call(self, function: Callable[..., object], *arguments: object) -> None:
+        """Call it with a client of the old release, and the arguments as text."""
+        name = function.__name__
+        code = f"import sys, idunno\nfrom {function.__module__} import {name}\n"
+        code += f"with idunno.connect() as client: {name}(client, *sys.argv[1:])"
+        self._run_old("-c", code, *map(str, arguments), timeout_s=180)
+
+    def _run_old(self, *words: str, timeout_s: float) -> str:
+        environment = {**self.environment(), "PYTHONPATH": f"{self.old}:{TOP}"}
         done = subprocess.run(
-            [self.old_python, "-m", "idunno", *words],
+            [self.old_python, *words],
             env=environment,
             cwd=self.old,
             capture_output=True,
@@ -73,11 +84,25 @@ class Mixed(Cluster):
 
     def restart(self, name: str, release: Path) -> None:
         """As an operator does: stop it, install, start it."""
-        pid = self.pid(name)
-        os.kill(pid, signal.SIGTERM)
-        until(lambda: running_pid(self.directory / name) is None, f"the end of {name}")
+        self.stop(name)
         self.start_node(name, release)
+        self.until_whole(name, release)
 
+    def restart_all(self, release: Path) -> None:
+        """The way from a release before the previous one."""
+        for name in self.names():
+            self.stop(name)
+        for name in self.names():
+            self.start_node(name, release)
+        for name in self.names():
+            self.until_whole(name, release)
+
+    def stop(self, name: str) -> None:
+        if (pid := running_pid(self.directory / name)) is not None:
+            os.kill(pid, signal.SIGTERM)
+        until(lambda: running_pid(self.directory / name) is None, f"the end of {name}")
+
+    def until_whole(self, name: str, release: Path) -> None:
         def is_whole_at(asked: str) -> bool:
             try:
                 with idunno.connect(str(self.directory / asked), timeout_s=5.0) as node:

@@ -13,15 +13,15 @@ from pathlib import Path
 import pytest
 
 import idunno
-from idunno.base.version import VERSION
-from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
-from tests.cluster.harness import TOP, CommandFailed, until
+from idunno.base.version import OLDEST_PEER, VERSION
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, STATE_MACHINE_VERSION_FLOOR
+from tests.cluster.harness import TOP, listens, until
 from tests.cluster.membership.old_releases import PREVIOUS, PREVIOUS_COMMIT, Mixed, old_release
 
 pytestmark = pytest.mark.cluster
 
-LAST_COMMIT_BEFORE = "e2d7df0b92ba45f2e80e6052129584cd559bb794"
-"""The last one on main of machine version 6: release 0.3.0."""
+OLDER_COMMIT = "e2d7df0b92ba45f2e80e6052129584cd559bb794"
+"""Release 0.3.0, of state machine version 6."""
 assert STATE_MACHINE_VERSION <= 12, "a new machine version: PREVIOUS is another one now"
 
 ROWS = 300 * max(1, (os.cpu_count() or 1) // 3)  # in proportion to the slots of a node
@@ -44,7 +44,8 @@ def begin_job(cluster: Mixed, folder: Path) -> str:
     (folder / "double.py").write_text(MODEL)
     (folder / "rows.csv").write_text("x,z\n" + "".join(f"{row},0\n" for row in range(ROWS)))
     cluster.old_command("deploy", "double", str(folder / "double.py"))
-    on_all_nodes(cluster, "pause")
+    for name in cluster.names():
+        cluster.old_command("pause", name)
     words = ("infer", "double", str(folder / "rows.csv"), "--batch-size", "2", "--no-wait", "--json")
     return json.loads(cluster.old_command(*words))["job"]
 
@@ -65,12 +66,6 @@ def new_commands(lake: Path) -> list[tuple[str, ...]]:
         ("schedule", "add", "yearly", *DATASET[:-1], f"file://{lake}/scores/", "--cron", "@yearly"),
         ("infer", *DATASET, "--no-wait"),
     ]
-
-
-def check_refused(cluster: Mixed, lake: Path, *names: str) -> None:
-    for name, words in itertools.product(names, new_commands(lake)):
-        with pytest.raises(CommandFailed, match=r"(?s)state machine version 7.*idunno upgrade"):
-            cluster.look(*words, where=str(cluster.directory / name))
 
 
 def check_jobs_after_upgrade(cluster: Mixed, lake: Path, job: str) -> None:
@@ -183,60 +178,32 @@ def test_workers_of_both_releases_share_all_four_kinds_of_task(tmp_path: Path) -
         assert run_all("n3", "n1") == expected
 
 
-def test_a_cluster_goes_from_one_release_to_the_next_node_by_node(tmp_path: Path) -> None:
-    old = old_release(os.environ.get("IDUNNO_OLD_COMMIT", LAST_COMMIT_BEFORE))
-    written: dict[str, bytes] = {}
-    cluster = Mixed(3, old)
+def test_an_older_release_is_refused_and_its_cluster_reaches_the_floor_by_itself(tmp_path: Path) -> None:
     lake = tmp_path.resolve() / "lake"
     lake.mkdir()
+    (tmp_path / "large").write_bytes(content := os.urandom(3_000_000))
+    with Mixed(3, old_release(os.environ.get("IDUNNO_OLD_COMMIT", OLDER_COMMIT))) as cluster:
+        cluster.old_command("put", str(tmp_path / "large"), "large")
+        with pytest.raises(idunno.Incompatible, match=OLDEST_PEER), idunno.connect(cluster.directory) as client:
+            client.ls()
 
-    def work() -> None:
-        """A small and a large file are put, and all are read back."""
-        with idunno.connect(str(cluster.directory)) as client:
-            for size in (100, 50_000, 3_000_000):  # the last in several frames
-                name, content = f"f{len(written)}", os.urandom(size)
-                (tmp_path / name).write_bytes(content)
-                client.put(tmp_path / name, name)
-                written[name] = content
-            for name, content in written.items():
-                client.get(name, tmp_path / "back")
-                assert (tmp_path / "back").read_bytes() == content, name
-
-    with cluster:
-        work()
+        cluster.stop("n1")
+        cluster.start_node("n1", TOP)  # it must not raise the version under the others
+        output = cluster.directory / "n1" / "logs" / "stderr.log"
+        until(lambda: OLDEST_PEER in output.read_text() and "n1" not in cluster.living(), "its refusal to run")
+        cluster.start_node("n1", cluster.old)  # the way back
+        until(lambda: listens(cluster.directory / "n1"), "its return")
         job = begin_job(cluster, tmp_path)
-        advance(cluster, job, "n2")
-        cluster.restart("n1", TOP)
-        cluster.led_by(["n2", "n3"], TOP)
-        work()  # two old ones, one of which leads, and a new one
-        advance(cluster, job, "n1")
-        check_refused(cluster, lake, "n1", "n3")
-        cluster.restart("n2", TOP)
-        cluster.led_by(["n1", "n2"], old)
-        work()  # a new one leads an old one
-        advance(cluster, job, "n3")
-        check_refused(cluster, lake, "n1", "n3")
-        for name in ("n1", "n3"):
-            where = str(cluster.directory / name)
-            assert [row["version"] for row in cluster.json("members", where=where)] == [VERSION, VERSION, "0.3.0"]
-            with pytest.raises(CommandFailed, match="needs state machine version 7"):
-                cluster.command("deploy", "iris", "example:iris", "--keep-owner", where=where)
-        with pytest.raises(CommandFailed) as caught:
-            cluster.command("upgrade", "--check", where=str(cluster.directory / "n1"))
-        assert caught.value.status == 1
-        assert "n3: idunno 0.3.0" in caught.value.error
-        with pytest.raises(CommandFailed):
-            cluster.command("upgrade", where=str(cluster.directory / "n1"))
-        cluster.restart("n1", old)
-        work()  # and back
-        for name in ("n1", "n3"):
-            cluster.restart(name, TOP)
-        found = cluster.json("upgrade", "--check")
-        assert (found["version"], found["next"], found["ready"]) == (6, STATE_MACHINE_VERSION, True)
-        with pytest.raises(CommandFailed, match="needs state machine version 7"):
-            cluster.command("token", "new", "--role", "user", "--name", "alice")
-        check_refused(cluster, lake, "n1")
-        assert cluster.json("upgrade")["raised"]
-        assert cluster.json("upgrade", "--check")["version"] == STATE_MACHINE_VERSION
-        work()
+
+        cluster.restart_all(old_release(PREVIOUS_COMMIT))  # and its operator omits `idunno upgrade`
+        assert cluster.json("status")["machine_version"] < STATE_MACHINE_VERSION_FLOOR
+        follower = min(set(cluster.names()) - {cluster.scheduler()})
+        cluster.restart(follower, TOP)
+        assert cluster.json("status")["machine_version"] == STATE_MACHINE_VERSION_FLOOR
+        with pytest.raises(AssertionError, match=OLDEST_PEER):
+            cluster.old_command("ls", "--cluster", str(cluster.directory / follower))
+
+        cluster.old = old_release(PREVIOUS_COMMIT)
         check_jobs_after_upgrade(cluster, lake, job)
+        cluster.command("get", "large", str(tmp_path / "back"))
+        assert (tmp_path / "back").read_bytes() == content

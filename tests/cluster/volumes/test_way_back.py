@@ -1,12 +1,11 @@
 """Restores, uploads and the marks of copies, in the sandbox."""
 
+import json
 import sqlite3
 from contextlib import closing
 
-import pytest
-
 import idunno
-from tests.cluster.harness import TOP, Cluster, CommandFailed, free_ports, until
+from tests.cluster.harness import TOP, Cluster, free_ports, until
 from tests.cluster.membership.old_releases import Mixed, old_release
 from tests.cluster.volumes.way_back import WayBack
 
@@ -61,28 +60,21 @@ def test_a_volume_of_an_older_release_keeps_its_files_and_copies(tmp_path):
         with closing(sqlite3.connect(tmp_path / f"{copy}/app.db")) as db:
             return db.execute("select count(*) from notes").fetchone()[0]
 
-    def before_rollout():
-        return [one["number"] for one in cluster.json("volume", "show", "m")["copies"] if one["precedes_rollout"]]
+    def old_json(*words):
+        return json.loads(cluster.old_command(*words, "--json"))
 
-    with Mixed(3, old_release(NO_RESTORES_COMMIT)) as cluster:
+    def before_rollout():
+        return [one["number"] for one in old_json("volume", "show", "m")["copies"] if one.get("precedes_rollout")]
+
+    with Mixed(2, old_release(NO_RESTORES_COMMIT)) as cluster:
         cluster.old_command("config", "m", "--volume", "app.db")
         for version in (1, 2):
             (project / "model.py").write_text(f"{MODEL}# {version}")
             cluster.old_command("deploy", "m", str(project))
-            assert add() == version
+            assert old_json("predict", "m", '"note"')["outputs"] == [version]
         [first] = until(before_rollout, "the copy before the rollout")
-        restore = ("volume", "restore", "m", "--copy", str(first), "--yes")
-        holder = cluster.json("volume", "show", "m")["node"]
-        for count, name in enumerate(sorted(cluster.names(), key=lambda one: one != holder), 3):
-            cluster.restart(name, TOP)
-            assert add() == count
-            cluster.old_command("volume", "get", "m", str(tmp_path / name))  # old nodes must read its record
-        with pytest.raises(CommandFailed, match="idunno upgrade"):
-            cluster.command(*restore)
-        copies = [one["number"] for one in cluster.json("volume", "show", "m")["copies"]]
-        cluster.command("upgrade")
-        assert [rows_in(copy) for copy in copies] == [5, 4, 1]
-        with pytest.raises(AssertionError, match="newer files"):
-            cluster.old_command(*restore)
-        cluster.command(*restore)
+        cluster.restart_all(TOP)
+        assert add() == 3
+        assert rows_in(first) == 1
+        cluster.command("volume", "restore", "m", "--copy", str(first), "--yes")
         assert add() == 2

@@ -159,14 +159,8 @@ def test_apps_of_an_earlier_release_keep_their_replicas(project, tmp_path):
     (project / "Procfile").unlink()
     with Mixed(2, old_release(ALWAYS_REPLICAS_COMMIT)) as cluster:
         cluster.old_command("deploy", "stored", str(project))
-        cluster.restart("n1", TOP)
+        cluster.restart_all(TOP)
         with idunno.connect(cluster.directory) as client:
-            assert deploy(client, "early", project) == (False, 1, True)
-        cluster.restart("n2", TOP)
-        cluster.command("upgrade")
-        cluster.old_command("deploy", "late", str(project))
-        with idunno.connect(cluster.directory) as client:
-            until(lambda: len(ready(client, "stored")) == len(ready(client, "late")) == 2, "their replicas")
+            until(lambda: len(ready(client, "stored")) == 2, "its replicas")
             assert "model stored: its replicas" in client.export()
             assert deploy(client, "stored", project) == (True, 1, False)
-            assert deploy(client, "early", project) == (True, 1, False)

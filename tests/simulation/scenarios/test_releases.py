@@ -4,22 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from unittest.mock import patch
 
-import msgspec
 import pytest
 
 from idunno.base.errors import Conflict, IdunnoError
 from idunno.base.ids import NodeId
-from idunno.client.connection.base import new_request
+from idunno.consensus.core.voters import names_voters
 from idunno.coordinator.api import UpgradeResponse
-from idunno.coordinator.state_machine.schema.commands import AddToken, AddUser, Command, RaiseVersion
-from idunno.coordinator.state_machine.schema.records import UserRecord
-from idunno.scheduler.api.durable import SUBMIT_REQUEST, DurableRequest
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.state_machine.schema.commands import Genesis, RaiseVersion, decode_entry
+from idunno.coordinator.state_machine.schema.records import (
+    STATE_MACHINE_VERSION,
+    STATE_MACHINE_VERSION_FLOOR,
+    STATE_MACHINE_VERSION_MIN,
+)
 from idunno.wire.calls import Actor, Role
 from tests.simulation.machine import Machine
 from tests.simulation.scenario import Cluster, make
 from tests.simulation.scenarios.support import lead, node_of, others, put
 from tests.simulation.world import World, is_leader
+
+OLD, NEW = STATE_MACHINE_VERSION_FLOOR, STATE_MACHINE_VERSION
 
 
 async def look(world: World) -> UpgradeResponse:
@@ -45,29 +51,6 @@ async def compare(world: World) -> bool:
     return await world.inside(leader.name, node.digests.check)
 
 
-async def come_back_as_admin(world: World) -> str:
-    """A user logs in again, with the same key and a token for more. What its role is then."""
-    leader = await world.has_leader()
-    node = node_of(leader)
-    system, admin = Actor(node.me, Role.NODE), Actor(NodeId("root"), Role.ADMIN)
-    token = next(t for t in node.machine.roster.tokens() if t.role == Role.ADMIN.value)
-    for_users = msgspec.structs.replace(token, token="for-users", role=Role.USER.value)
-    steps: list[tuple[Command, Actor]] = [
-        (AddToken(for_users), admin),
-        (AddUser(UserRecord("eve", "user", bytes([7]) * 32, key=bytes(32)), for_users.token), system),
-        (AddUser(UserRecord("eve", "admin", bytes([8]) * 32, key=bytes(32)), token.token), system),
-    ]
-
-    async def work() -> None:
-        for command, actor in steps:
-            await node.coordinator.propose(command, actor=actor, request=new_request(), timeout_s=10.0)
-
-    await world.inside(leader.name, work)
-    eve = node.machine.roster.user("eve")
-    assert eve is not None
-    return eve.role
-
-
 async def restart(world: World, machine: Machine, supports: int) -> None:
     await world.stop(machine.name)
     machine.supports = supports
@@ -84,7 +67,7 @@ def test_a_cluster_is_upgraded_node_by_node_and_back_and_each_side_leads() -> No
 
     async def story(world: World) -> None:
         for machine in world.machines:
-            machine.supports = 4
+            machine.supports = OLD
         await cluster.begin(jobs=False)
         number = 0
 
@@ -96,23 +79,18 @@ def test_a_cluster_is_upgraded_node_by_node_and_back_and_each_side_leads() -> No
                 assert await put(cluster, f"file-{number}", 5_000) == 1
 
         for machine in world.machines[:2]:
-            await restart(world, machine, 5)
+            await restart(world, machine, NEW)
         await everybody_leads()
-        assert await come_back_as_admin(world) == "user"  # as the old release does
-        client, durable = cluster.clients[0], DurableRequest(new_request(), "model", 1, "", "")
-        await lead(world, world.machines[0])
-        with pytest.raises(Conflict, match="a durable request needs state machine version 5: upgrade all nodes"):
-            await client.inside(lambda: client.session.call(SUBMIT_REQUEST, durable, timeout_s=10.0))
         found = await look(world)
-        assert (found.version, found.next, found.ready) == (4, 5, False)
+        assert (found.version, found.next, found.ready) == (OLD, NEW, False)
         assert [row.name for row in found.nodes if row.why] == ["n3"]
-        with pytest.raises(Conflict, match=r"n3: idunno .* machine version 4: upgrade it"):
+        with pytest.raises(Conflict, match=f"n3: idunno .* machine version {OLD}: upgrade it"):
             await raise_version(world)
 
-        await restart(world, world.machines[0], 4)  # the user goes back to the old release
+        await restart(world, world.machines[0], OLD)  # the user goes back to the old release
         await everybody_leads()
         for machine in (world.machines[0], world.machines[2]):
-            await restart(world, machine, 5)
+            await restart(world, machine, NEW)
         world.kill("n1")
         found = await look(world)
         assert not found.ready
@@ -122,27 +100,53 @@ def test_a_cluster_is_upgraded_node_by_node_and_back_and_each_side_leads() -> No
         await asyncio.sleep(3)
         assert (await look(world)).ready
         assert (await raise_version(world)).raised
-        assert (await look(world)).version == 5
+        assert (await look(world)).version == NEW
         assert await compare(world)
         await everybody_leads()
-        assert await come_back_as_admin(world) == "admin"
         assert await compare(world)
         await asyncio.sleep(2)
         assert all(node_of(m).driver.problem is None for m in world.machines)
         await cluster.end()
 
-    cluster = make("node by node", nodes=3, clients=1, machine_version=4)
+    cluster = make("node by node", nodes=3, clients=1, machine_version=OLD)
     cluster.world.run(story)
+
+
+@pytest.mark.parametrize("absent", [(), ("n3",)], ids=["all nodes", "one is down"])
+def test_an_old_state_machine_rises_to_the_floor_before_any_other_command(absent) -> None:
+    async def story(world: World) -> None:
+        for machine in world.machines:
+            if machine.name not in absent:
+                world.start(machine.name)
+        await world.has_leader()
+        await world.add_admin()
+        assert (await look(world)).version == OLD
+        for name in absent:
+            world.start(name)
+        await world.until(lambda: all(machine.serving for machine in world.machines), "all serve")
+        assert await compare(world)
+
+    applied = []
+    apply = ClusterStateMachine.apply
+
+    def noted(machine, index, payload):
+        if payload and not names_voters(payload) and machine.roster.machine_version < OLD:
+            applied.append(type(decode_entry(payload).command))
+        return apply(machine, index, payload)
+
+    with patch.object(ClusterStateMachine, "apply", noted):
+        World("the floor", 3, machine_version=STATE_MACHINE_VERSION_MIN).run(story)
+    assert set(applied) == {Genesis, RaiseVersion}
 
 
 def test_a_node_that_meets_what_it_does_not_know_stops_and_says_so_and_the_others_go_on() -> None:
     async def story(world: World) -> None:
         await cluster.begin(jobs=False)
         old = world.machine(others(cluster, await world.has_leader())[0])
-        await restart(world, old, 4)  # nobody asked whether all are ready
+        await restart(world, old, OLD)  # nobody asked whether all are ready
         leader = await world.has_leader()
         node = node_of(leader)
-        command = RaiseVersion(5)
+        command = RaiseVersion(NEW)
 
         async def work() -> None:
             actor = Actor(NodeId("root"), Role.ADMIN)
@@ -152,7 +156,7 @@ def test_a_node_that_meets_what_it_does_not_know_stops_and_says_so_and_the_other
         assert await put(cluster, "after", 5_000) == 1
         await world.until(lambda: node_of(old).driver.problem is not None, "it stops")
         problem = str(node_of(old).driver.problem)
-        assert "version 5, but this idunno knows only up to 4: upgrade idunno on this node" in problem
+        assert f"version {NEW}, but this idunno knows only up to {OLD}: upgrade idunno on this node" in problem
         stopped = node_of(old).driver.applied_index
         world.kill(leader.name)  # five of six are left, and one of those has no copies
         assert await put(cluster, "without it", 5_000) == 1
@@ -160,11 +164,11 @@ def test_a_node_that_meets_what_it_does_not_know_stops_and_says_so_and_the_other
         with pytest.raises(IdunnoError, match="upgrade idunno on this node"):
             await world.inside(old.name, lambda: node_of(old).coordinator.read(5.0))
 
-        await restart_killed(world, old, 5)
+        await restart_killed(world, old, NEW)
         world.start(leader.name)
         await world.until(cluster.one, "one cluster", 60)
 
-    cluster = make("too old", nodes=6, clients=1, machine_version=4)
+    cluster = make("too old", nodes=6, clients=1, machine_version=OLD)
     cluster.world.run(story)
 
 

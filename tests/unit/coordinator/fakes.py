@@ -16,6 +16,7 @@ from idunno.coordinator.applier import Applier
 from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION_FLOOR
 from idunno.wire.calls import Actor, Caller, Lane, Method, Peer, Role
 from tests.support.state_machine import SYSTEM, genesis
 
@@ -145,7 +146,8 @@ class FakeCluster:
     def begin(self, names: list[NodeId], first: c.Genesis | None = None) -> None:
         for name in names:
             self.nodes[name] = FakeNode(self, name)
-        entry = c.Entry(c.FORMAT, self.now_ms, SYSTEM.name, "node", "", first or genesis())
+        at_the_floor = msgspec.structs.replace(genesis(), machine_version=STATE_MACHINE_VERSION_FLOOR)
+        entry = c.Entry(c.FORMAT, self.now_ms, SYSTEM.name, "node", "", first or at_the_floor)
         self.commit(c.encode_entry(entry), names[0])
         for name in names:
             self.catch_up(name)

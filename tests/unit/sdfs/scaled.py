@@ -18,7 +18,7 @@ UNIT: Final = BLOCK_BYTES_MAX // 8 // FACTOR
 """An eighth of a block, in tests that use the fixture `small_blocks`."""
 _SIZES: Final = (
     *("BLOCK_BYTES_MAX", "WRITE_BYTES", "CROWDED_WRITE_BYTES", "READ_BYTES", "BUFFERED_BYTES_MAX"),
-    *("BODY_BYTES_MAX", "BODY_BYTES_ASSUMED", "STREAM_CREDIT_BYTES", "_GIVE_BACK_BYTES"),
+    *("BODY_BYTES_MAX", "STREAM_CREDIT_BYTES", "_GIVE_BACK_BYTES"),
 )
 
 

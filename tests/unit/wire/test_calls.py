@@ -24,7 +24,7 @@ from idunno.base.errors import (
 )
 from idunno.base.ids import NodeId
 from idunno.wire.calls import BODY_BYTES_MAX, Actor, Empty, Method, Peer, Role
-from idunno.wire.codec import Greeting, RequestHead, encode
+from idunno.wire.codec import RequestHead, encode, encode_greeting
 from idunno.wire.frames import Frame, Kind
 from idunno.wire.rpc import Connection, LocalCaller, Server, connect_tcp, connect_unix
 from tests.unit.wire.callers import WAYS, calling
@@ -269,6 +269,7 @@ async def test_a_peer_that_never_reads_its_answers_does_not_fill_memory(loop: st
 async def test_a_flood_of_small_requests_whose_errors_nobody_reads_is_not_read_either(loop: str) -> None:
     async with serving_unix() as (path, server, _):
         _, writer = await asyncio.open_unix_connection(path, limit=1024)
+        writer.write(encode_frame(Frame(Kind.NOTIFY, 0, encode_greeting())))
         header = encode(RequestHead("no.such.method", 1000, msgspec.Raw(encode(Empty()))))
         flood = b"".join(encode_frame(Frame(Kind.REQUEST, number, header)) for number in range(1, 1001))
         await until(lambda: server.connections == 1)
@@ -296,7 +297,7 @@ async def test_a_client_that_still_writes_when_the_node_closes_can_read_why(loop
         reader, writer = await asyncio.open_unix_connection(path)
         await until(lambda: node.connections == 1)
         next(iter(node._channels)).refuse(Unavailable("the reason"))
-        writer.write(encode_frame(Frame(Kind.NOTIFY, 0, encode(Greeting()))))
+        writer.write(encode_frame(Frame(Kind.NOTIFY, 0, encode_greeting())))
         await writer.drain()
         assert b"the reason" in await reader.read()
         writer.write(b"and on")

@@ -65,7 +65,7 @@ def test_nesting_and_huge_counts_are_refused(deep: bytes) -> None:
 
 
 def test_unknown_fields_of_a_newer_peer_are_ignored() -> None:
-    assert decode(encode({"name": "n1", "wire": 1, "colour": "blue"}), Greeting) == Greeting("n1", 1)
+    assert decode(encode({"name": "n1", "wire": 1, "colour": "blue"}), Greeting) == Greeting("n1")
     newer = encode(["m", 5, {}, False, ["ann", "user"], "something new"])
     assert decode(newer, RequestHead).actor == ("ann", Role.USER)
 

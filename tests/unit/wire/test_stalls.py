@@ -14,11 +14,11 @@ from tests.unit.wire.support import LOOPS, TOLD, WHO, Text, serving_unix, until
 LIMIT_S = 3.0
 
 
-async def seconds_until_stall(*, queue_s, moves_for_s, bytes_per_s=250_000, has_echoes=True):
+async def seconds_until_stall(*, queue_s, moves_for_s, bytes_per_s=250_000):
     """The stream stays silent. Others bring `bytes_per_s`, and an echo takes `queue_s`."""
     loop, stalls = asyncio.get_running_loop(), []
     traffic = Traffic(lambda header: None, lambda header: loop.call_later(queue_s, traffic.heard, ECHO_REPLY))
-    traffic.has_echoes, began_s = has_echoes, loop.time()
+    began_s = loop.time()
     for tenth in range(int(10 * moves_for_s)):
         loop.call_later(tenth / 10, traffic.received, bytes_per_s // 10)
     with pytest.raises(TimeoutError):
@@ -35,7 +35,6 @@ async def seconds_until_stall(*, queue_s, moves_for_s, bytes_per_s=250_000, has_
         pytest.param({"queue_s": 0.01, "moves_for_s": 100}, id="busy and fast"),
         pytest.param({"queue_s": 1_000, "moves_for_s": 0}, id="dead"),
         pytest.param({"queue_s": 1_000, "moves_for_s": 100, "bytes_per_s": 100}, id="a trickle"),
-        pytest.param({"queue_s": 1_000, "moves_for_s": 100, "has_echoes": False}, id="an older peer"),
     ],
 )
 async def test_without_a_moving_queue_it_is_a_plain_timeout(link):

@@ -25,6 +25,9 @@ from idunno.models.hosted.replication import WorkerCounts, is_one_process
 
 STATE_MACHINE_VERSION_MIN: Final = 4
 """The oldest state machine version that this release reads."""
+STATE_MACHINE_VERSION_FLOOR: Final = 11
+"""The oldest that takes new commands. A node raises an older one by itself, so only the state
+machine needs to know those, to replay their logs (node/members/version_floor.py)."""
 STATE_MACHINE_VERSION: Final = 12
 """The newest state machine version that this release knows. Which log entries are allowed depends
 on the cluster's own version (roster.machine_version). `idunno upgrade` raises that when all nodes

@@ -49,7 +49,7 @@ from idunno.node.services.attention import shortened
 from idunno.node.services.status import StatusService
 from idunno.node.system.context import NodeContext
 from idunno.sdfs.core.api import REPAIR, Repair
-from idunno.wire.calls import BODY_BYTES_ASSUMED, Actor, Call, Empty, Role
+from idunno.wire.calls import BODY_BYTES_MAX, Actor, Call, Empty, Role
 from idunno.wire.fan_out import ask_all
 
 log = logging.getLogger("idunno.node")
@@ -257,5 +257,5 @@ class Snapshots:
 
 
 async def _send(call: Call[Watch], content: bytes) -> None:
-    for at in range(0, len(content), BODY_BYTES_ASSUMED):
-        await call.send(content[at : at + BODY_BYTES_ASSUMED])
+    for at in range(0, len(content), BODY_BYTES_MAX):
+        await call.send(content[at : at + BODY_BYTES_MAX])
