@@ -54,8 +54,4 @@ class Parts(msgspec.Struct, frozen=True, omit_defaults=True):
     @property
     def machine_version(self) -> int:
         """The state machine version from which no worker would ignore or refuse a setting."""
-        if self.image_preset or self.zones or "like_pillow" in self.image:
-            return 12
-        if self.threads:
-            return 9
-        return 8 if "reduce_jpeg" in self.image else 0
+        return 12 if self.image_preset or self.zones or "like_pillow" in self.image else 0

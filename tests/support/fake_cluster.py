@@ -448,7 +448,6 @@ HANDLERS: list[tuple[Method[Any, Any], Callable[[World, Any], Any]]] = [
     (PROCESS_ENDS, lambda world, call: ProcessEnds()),
     (scheduler.BATCH_SIZE, lambda world, call: model(call.request.model)),
     (scheduler.SUBMIT, _submit),
-    (scheduler.SUBMIT_WITH_OPTIONS, _submit),
     (scheduler.GET_JOB, _get_job),
     (scheduler.JOBS, lambda world, call: scheduler.Jobs(list(world.jobs.values()))),
     (scheduler.CANCEL, _cancel),

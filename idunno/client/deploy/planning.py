@@ -64,8 +64,8 @@ async def plan_version(client: Base, request: DeployRequest, checked: Checked, s
     found = request.reported(replace(found, findings=unsupplied(found.findings, spec.config, request.model)))
     await asyncio.to_thread(check_variables, found, spec)
 
-    if machine_version := max(found.machine_version, spec.machine_version):
-        await client._check_upgraded(machine_version, "a web app" if spec.runtime == WEB else "this model")
+    if spec.machine_version:
+        await client._check_upgraded(spec.machine_version, "a web app" if spec.runtime == WEB else "this model")
     if request.project.python and found.image is None:
         await client._check_upgraded(CHOICE_SINCE, "`--python` in the sandbox")
     needs = await machines.of_model(

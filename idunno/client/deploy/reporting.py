@@ -68,7 +68,7 @@ async def report_version(
         if old is not None and old.source == signature.source and (text := _leftover_notice(info, old, plan.spec)):
             listener.warn(text)
     if not plan.spec.config.volumes:  # a replay would write to them
-        _report_replay(info, before, listener)
+        _report_replay(info, listener)
     is_tried = plan.source.checks or IS_TRIAL.get()  # a trial sends its request next
     if not is_tried and (text := _untried_notice(info, signature, plan.spec)):
         listener.inform(_health_notice(info, plan.spec) or text)
@@ -107,10 +107,8 @@ def report_signature(plan: VersionPlan, signature: Signature, listener: Listener
             listener.found(Finding.outside_container(Gain.PYTHON, text))
 
 
-def _report_replay(info: ModelInfo, predecessor: int, listener: Listener) -> None:
+def _report_replay(info: ModelInfo, listener: Listener) -> None:
     if info.replay is None:
-        if predecessor:
-            listener.warn(f"version {info.version} was not tried on real rows: that begins with `idunno upgrade`")
         return
     if not needs_warning(info.replay):
         listener.inform(f"version {info.version} {in_words(info.replay)}")

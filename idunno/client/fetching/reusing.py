@@ -15,7 +15,7 @@ from idunno.models.fetched import listing
 from idunno.models.fetched.archives import Archive, FetchedFiles
 from idunno.models.fetched.fitting import Misfit, check_places, check_way
 from idunno.models.fetched.layers import digests_of, with_fetched_layers
-from idunno.models.fetched.record import FETCHED_SINCE, INDEX_PATH, PROJECT, Index, index_in
+from idunno.models.fetched.record import INDEX_PATH, PROJECT, Index, index_in
 from idunno.models.fetched.selection import folders_above
 from idunno.models.fetched.staleness import app_files
 from idunno.models.findings import Finding, Kind, Remedy
@@ -30,7 +30,7 @@ def with_files(project: Project, fetched: FetchedFiles, scratch: Path) -> FoundM
     found, index = project.found, fetched.index
     check_way(index, is_container=project.is_container)
     check_places(index, project.places())
-    found = replace(found, fetched=fetched, machine_version=max(found.machine_version, FETCHED_SINCE))
+    found = replace(found, fetched=fetched)
     if found.image is None:
         _check_kinds(project, index)
         return replace(found, findings=unfetched(found.findings, index.files))

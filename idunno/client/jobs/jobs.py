@@ -49,7 +49,6 @@ from idunno.scheduler.api.calls import (
     JOBS,
     OUTPUTS,
     SUBMIT,
-    SUBMIT_WITH_OPTIONS,
     GetJob,
     JobInfo,
     JobRequest,
@@ -348,8 +347,6 @@ class Jobs(Base):
                 put = await put_file(self, file, name, deadline=deadline, system=True, progress=sent)
             version = put.version
         try:
-            # A node of an earlier release may ignore `columnar`, but nothing else.
-            method = SUBMIT if chosen == Options(columnar=chosen.columnar) else SUBMIT_WITH_OPTIONS
             request = Submit(
                 job,
                 target.pipeline.name if target.pipeline else model,
@@ -362,7 +359,7 @@ class Jobs(Base):
                 application=bool(target.pipeline),
                 max_errors=limit,
             )
-            info = await self._call(method, request, deadline)
+            info = await self._call(SUBMIT, request, deadline)
         except IdunnoError as error:
             if stored is None:
                 await discard(self, name, error)

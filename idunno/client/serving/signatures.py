@@ -53,8 +53,6 @@ HOW_TO_MERGE: Final = f"{IF_INDEPENDENT}: requests then share a call, which is f
 
 log = logging.getLogger("idunno.client")
 
-_KINDS_WITH_RELEASES: Final = ("sklearn", "xgboost", "lightgbm", "catboost", "python", "mlflow", "mlserver", "bentoml")
-
 
 class ModelSignature(Signature, AsDataclass, frozen=True, kw_only=True, omit_defaults=False):
     """A model's inputs, outputs, preprocessing and batching."""
@@ -267,8 +265,6 @@ def deploy_notices(model: str, signature: Signature) -> Iterator[str]:
 
     for mismatch in signature.mismatches or ():
         yield f"warning: {model} may predict otherwise than where it was trained, because {mismatch}; {EXPECT}"
-    if signature.mismatches is None and signature.kind in _KINDS_WITH_RELEASES:
-        yield f"a worker that is not upgraded has loaded {model}, and ignores which releases saved its files; {EXPECT}"
     policy = signature.batching
     if policy.whole:
         yield f"{model} gets {in_one_call(policy)}"

@@ -73,7 +73,6 @@ class FoundModel:
     notes: list[str] = field(default_factory=list)
     """Warnings to show the user at deploy."""
     conversion: Conversion | None = None
-    machine_version: int = 0
     left_out: Mapping[str, str] = field(default_factory=dict)
     """The reason for each file or folder of a project that is not sent."""
     findings: Sequence[Finding] = ()
@@ -259,8 +258,8 @@ def _exported(path: Path) -> FoundModel | None:
     """The files of a deployed version, as `idunno export` fetches them. They have been selected and
     converted already."""
     origin = origin_of((path / ENTRY).read_bytes()) if (path / ENTRY).is_file() else Origin()
-    name, version = origin.kind, 8 if "reduce_jpeg" in origin.choices.options else 0
-    return FoundModel(name, files_in(path), machine_version=version) if name and kind(name).select is not None else None
+    name = origin.kind
+    return FoundModel(name, files_in(path)) if name and kind(name).select is not None else None
 
 
 def select(repository: Repository, choices: Choices) -> tuple[Kind, Selection] | None:
@@ -289,9 +288,7 @@ def assemble(
     origin = msgspec.to_builtins(Origin(of.name, source, choices or Choices(), digest))
     entry = {"entry": "", "api": "", "settings": dict(selection.settings), **origin}
     named[ENTRY] = made_file(ENTRY, json.dumps(entry).encode())
-    return FoundModel(
-        of.name, list(named.values()), list(selection.notes), selection.conversion, selection.machine_version
-    )
+    return FoundModel(of.name, list(named.values()), list(selection.notes), selection.conversion)
 
 
 def origin_of(entry: bytes) -> Origin:

@@ -14,10 +14,10 @@ from idunno.models.hosted.containers import Container
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.upstream import Engine
 
-START_SINCE: Final = 9
-"""The state machine version from which every worker obeys a Start."""
 DEFAULTS_SINCE: Final = 12
-"""The one from which every worker sets `Launch.defaults`."""
+"""The state machine version from which every worker sets `Launch.defaults`."""
+_WITHOUT_EFFECT: Final = ("PYTHONUNBUFFERED", "PYTHONDONTWRITEBYTECODE", "PYTHONFAULTHANDLER")
+"""They change no response, so a worker of 0.8.0 may leave them unset."""
 GUNICORN: Final = "gunicorn"
 RUNSERVER: Final = "runserver"
 
@@ -55,6 +55,11 @@ class Launch(msgspec.Struct, frozen=True, omit_defaults=True):
     def import_path(self) -> tuple[str, ...]:
         """Its folders on sys.path, in their order."""
         return self.path if self.directory in self.path else (self.directory, *self.path)
+
+    @property
+    def machine_version(self) -> int:
+        """The state machine version from which every worker obeys it; 0 if all do."""
+        return DEFAULTS_SINCE if self.defaults.keys() - _WITHOUT_EFFECT else 0
 
 
 class GivenOptions(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -106,5 +106,3 @@ class Selection:
     requirements: Sequence[str] = ()
     notes: Sequence[str] = ()
     conversion: Conversion | None = None
-    machine_version: int = 0
-    """The state machine version from which all nodes can serve it. For built-in kinds."""

@@ -13,8 +13,6 @@ from idunno.base.text import some_of
 from idunno.models.known.pythons import allows, release_name
 from idunno.models.requirements import NAME, applies, directives
 
-OPTIONS_SINCE: Final = 9
-"""The state machine version from which all workers read them."""
 _PREFIX: Final = "# idunno installs: "
 
 
@@ -58,14 +56,6 @@ class InstallOptions(msgspec.Struct, omit_defaults=True):
     pre: bool = False
     no_index: bool = False
     keeps_pins: bool = False  # also those of releases that are known to fail
-
-    @property
-    def machine_version(self) -> int:
-        """A worker of 0.5 ignores these options, and would store other wheels for good. A lock
-        is no obstacle, because the client reduces it to its versions for such a cluster."""
-        if self.private_indexes or self.pre or self.no_index or (self.private and not self.lock):
-            return OPTIONS_SINCE
-        return 8
 
     def lines(self) -> list[str]:
         return [] if self == InstallOptions() else [_PREFIX + msgspec.json.encode(self).decode()]

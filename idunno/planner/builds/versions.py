@@ -9,7 +9,6 @@ import shlex
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -18,7 +17,6 @@ from idunno.base.errors import InvalidArgument
 from idunno.models.findings import Finding
 from idunno.models.hosted.containers import (
     ARGUMENTS,
-    CONTAINERS_SINCE,
     RELEASE,
     Container,
     own_architecture,
@@ -30,9 +28,9 @@ from idunno.models.kinds import FoundModel
 from idunno.models.kinds.files import made_file
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.ignore_file import IGNORE
-from idunno.models.kinds.launch import DEFAULTS_SINCE, Launch, Start
+from idunno.models.kinds.launch import Launch, Start
 from idunno.models.kinds.run_files import RunFiles
-from idunno.models.kinds.upstream import ENGINES_SINCE, engine_of
+from idunno.models.kinds.upstream import engine_of
 from idunno.models.known.credential_files import ENV_FILE, ENV_TEMPLATE
 from idunno.models.known.credentials import redacted
 from idunno.planner.builds.build import Build
@@ -43,9 +41,6 @@ from idunno.planner.needs.route_words import route_words
 from idunno.planner.projects.differences import left_out_env_file
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.runs.supplied import names_in
-
-_WITHOUT_EFFECT: Final = ("PYTHONUNBUFFERED", "PYTHONDONTWRITEBYTECODE", "PYTHONFAULTHANDLER")
-"""They change no response, so a worker of the previous release may leave them unset."""
 
 
 def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint: str = "") -> FoundModel:
@@ -106,13 +101,11 @@ def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint
     left_out = [left_out_env_file(env_file)] if env_file else []
     if (refusal := start.unsettled_env_file()) is not None:
         env_file, left_out = Path(refusal.subject), [refusal]
-    since = ENGINES_SINCE if launch.engine else CONTAINERS_SINCE
     framework = container.framework
     return FoundModel(
         WEB,
         [*plan.files, made_file(ENTRY, json.dumps(entry).encode())],
         [f"{framework} keeps its sessions in one process, so its command counts as one worker"] if framework else [],
-        machine_version=DEFAULTS_SINCE if launch.defaults.keys() - _WITHOUT_EFFECT else since,
         findings=[*left_out, *start.needed_files(), *map(Finding.plain, _warnings(plan, container)), *differences],
         unused_env_file=env_file,
         secrets=start.secrets,

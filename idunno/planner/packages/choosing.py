@@ -58,8 +58,6 @@ class Packages:
     path: tuple[str, ...] = ()
     """More folders for sys.path, relative to the project's."""
     remarks: Sequence[str | Finding] = field(default_factory=list)
-    machine_version: int = 0
-    """A worker of 0.4 would ignore FIT and RELAX, and store other releases for good."""
     withheld: Sequence[str] = ()
     """The lists that are not sent, because they have credentials."""
     sources: Collection[Path] = ()
@@ -105,7 +103,6 @@ def packages_of(
         list(draft.files.values()),
         tuple(dict.fromkeys(draft.path)),
         _notes(draft, project, chosen),
-        draft.options.machine_version,
         withheld,
         {(chosen or project.own_list).resolve(), *(file for file, _ in draft.included)},
     )
@@ -215,8 +212,7 @@ def _kept(project: _Project, options: ProjectOptions) -> Packages:
         # A saved release without a wheel gives way to the nearest one, not to the newest.
         content += _text([FIT, *InstallOptions(keeps_pins=True).lines()])
         files[REQUIREMENTS] = made_file(REQUIREMENTS, content)
-    version = read_options(content).machine_version if requirements.read_mode(content) else 0
-    return Packages(list(files.values()), (), notes, version)
+    return Packages(list(files.values()), (), notes)
 
 
 def _read_list(project: _Project, chosen: Path | None, options: ProjectOptions) -> tuple[StoredList, _Unselected]:

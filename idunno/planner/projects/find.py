@@ -31,7 +31,7 @@ from idunno.models.kinds.code_paths import CodePaths
 from idunno.models.kinds.files import REQUIREMENTS, files_in, made_file, model_file
 from idunno.models.kinds.folders import ENTRY, whole
 from idunno.models.kinds.ignore_file import IGNORE
-from idunno.models.kinds.launch import DEFAULTS_SINCE, Launch, Start
+from idunno.models.kinds.launch import Launch, Start
 from idunno.models.kinds.repositories import Choices
 from idunno.models.kinds.run_files import RunFiles
 from idunno.models.kinds.usage import is_model_file, modules_of, used_files
@@ -298,9 +298,7 @@ def _exported(path: Path) -> FoundModel | None:
     ]
     start = RunFiles.in_folder(path).launch.start or Start()
     files = [*files_in(path, generated=2), *hidden]
-    return FoundModel(
-        export.runtime, files, machine_version=8, findings=stored_findings(start.differences, start.findings)
-    )
+    return FoundModel(export.runtime, files, findings=stored_findings(start.differences, start.findings))
 
 
 def _entry(found: FoundModel) -> dict[str, Any]:
@@ -471,7 +469,6 @@ def _with_packages(found: FoundModel, launch: Launch, packages: Packages) -> tup
         files=packages.files,
         notes=[*found.notes, *packages.notes],
         noted=packages.findings,
-        machine_version=max(found.machine_version, packages.machine_version),
         left_out={**found.left_out, **dict.fromkeys(packages.withheld, CREDENTIALS)},
     )
     added = [folder for folder in packages.path if folder != launch.directory]
@@ -489,8 +486,7 @@ def _with_launch(found: FoundModel, launch: Launch, folder: Folder | None, *, is
         return replace(found, files=list(files.values()))
     entry |= {"runtime": found.runtime, "hidden": hidden, "launch": msgspec.to_builtins(launch, order="sorted")}
     files[ENTRY] = made_file(ENTRY, json.dumps(entry).encode())
-    since = DEFAULTS_SINCE if launch.defaults else 8
-    return replace(found, files=list(files.values()), machine_version=max(found.machine_version, since))
+    return replace(found, files=list(files.values()))
 
 
 def _left_out(found: FoundModel, folder: Folder | None, *, is_discovered: bool) -> dict[str, str]:

@@ -19,7 +19,7 @@ from idunno.models.kinds import FoundModel, links_out
 from idunno.models.kinds.code_paths import CodePaths
 from idunno.models.kinds.files import model_file, toml_files
 from idunno.models.kinds.ignore_file import IGNORE
-from idunno.models.kinds.launch import GUNICORN, RUNSERVER, START_SINCE, Launch, Start
+from idunno.models.kinds.launch import GUNICORN, RUNSERVER, Launch, Start
 from idunno.models.kinds.survey_cache import Section
 from idunno.models.kinds.usage import used_files
 from idunno.models.known import weights
@@ -101,12 +101,10 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
         notes.append(f"if POST {routes[0]} has no side effects, add `--route {routes[0]}` for retries and batch jobs")
     files = sorted(sent.values(), key=lambda file: (file.name != app.file, not weights.OF_AN_APP.fullmatch(file.name)))
     files += sending.placeholders(folder, sent, code)
-    version = 0 if app.expression else START_SINCE  # an earlier worker could not even import it
     found = FoundModel(
         WEB,
         files,
         notes,
-        machine_version=version,
         left_out=left_out,
         findings=lacks,
         modules=modules,

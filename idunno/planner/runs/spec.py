@@ -9,7 +9,6 @@ from idunno.models.hosted.access import NO_ACCESS, Access
 from idunno.models.hosted.config import NO_CONFIG, ModelConfig
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.replication import WorkerCounts
-from idunno.models.hosted.variables import VARIABLES_SINCE
 from idunno.models.kinds.launch import Launch
 from idunno.models.kinds.run_files import RunFiles
 
@@ -39,7 +38,7 @@ class RunSpec:
     needs: StatedNeeds  # what it leaves open is inherited from the serving version
     counts: WorkerCounts
     processes: int  # the most on a worker; 0: as many as fill its cores
-    machine_version: int  # the state machine version from which every worker obeys its files
+    machine_version: int  # the state machine version from which every worker obeys its files; 0 if all do
 
     @property
     def overridden(self) -> ModelConfig:
@@ -62,19 +61,18 @@ def run_spec(runtime: str, files: RunFiles, flags: RecordedFlags, config: ModelC
     secrets_of_name = [name for name in config.secrets if name not in launch.env]
     secrets = tuple(dict.fromkeys([*flags.access.secret_names, *secrets_of_name]))
     variables = files.variables(config.env)
-    own_variables = files.variables()
     of_image = StatedNeeds(container=launch.container.architecture if launch.container else "")
     return RunSpec(
         runtime=runtime,
         launch=launch,
         flags=flags,
         config=config,
-        own_variables=own_variables,
+        own_variables=files.variables(),
         variables={name: value for name, value in variables.items() if name not in secrets},
         secrets=secrets,
         ports=tuple(sorted({*flags.access.ports, *config.network})),
         needs=of_image.before(flags.needs).before(toml.needs),
         counts=flags.counts.before(config.counts),
         processes=toml.processes,
-        machine_version=max(toml.machine_version, VARIABLES_SINCE if own_variables else 0),
+        machine_version=max(toml.machine_version, launch.machine_version),
     )

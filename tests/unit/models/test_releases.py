@@ -7,7 +7,6 @@ import struct
 from importlib.metadata import version
 
 import pytest
-from msgspec.structs import replace
 
 from idunno.client.serving.signatures import deploy_notices
 from idunno.models.kinds import find_model
@@ -109,7 +108,6 @@ def test_the_same_release_is_no_warning_unless_the_worker_has_not_compared(tmp_p
     files = {"model.py": CODE, "saved": saved_by(version("scikit-learn")), "unused.pkl": saved_by("1.2.2")}
     signature = serve(write(tmp_path / "m", files)).signature
     assert not warnings(signature)
-    assert warnings(replace(signature, mismatches=None))
 
 
 def test_a_failed_load_names_the_saved_release(tmp_path, serve):

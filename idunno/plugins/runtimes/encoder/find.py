@@ -136,7 +136,7 @@ def _text_side(repository: Repository, whole: Config, choices: Choices) -> Selec
     settings = Settings(EMBEDDINGS, tokenization, (plans.GRAPH,), embedding=embedding)
     files, conversion = plans.text_side_export(repository)
     note = "it embeds texts. For images in the same space, deploy it under another name without `--task`"
-    return Selection(files, msgspec.to_builtins(settings), REQUIREMENTS, [note], conversion, machine_version=7)
+    return Selection(files, msgspec.to_builtins(settings), REQUIREMENTS, [note], conversion)
 
 
 def _is_text_model(repository: Repository) -> bool:

@@ -67,7 +67,6 @@ def select(repository: Repository, choices: Choices) -> Selection | None:
         {"task": task, **settings},
         notes=[note] if model_type in TWO_SIDED else [],
         conversion=Conversion(f"idunno.plugins.runtimes.export.images:{function}", needs, weights, WHY),
-        machine_version=8 if reduces else 7 if task == EMBEDDING_TASK else 0,
     )
 
 

@@ -237,7 +237,7 @@ def test_options_go_by_a_method_that_earlier_releases_refuse(idunno: Terminal, i
         "--no-wait",
     ]
     idunno.ok("infer", "digits", str(images), *given)
-    (plain,), (chosen,) = map(idunno.fake.world.asked, ("job.submit", "job.submit-with-options"))
+    plain, chosen = idunno.fake.world.asked("job.submit")
     assert options.decode(plain.options) == options.Options(columnar=True)
     kept = ("a", "b,c")
     assert options.decode(chosen.options) == options.Options(

@@ -196,7 +196,7 @@ def test_a_setting_that_old_workers_would_ignore_waits_for_the_upgrade(folder: P
     monkeypatch.setattr("idunno.client.connection.base.Base._check_upgraded", check)
     (folder / "dog.toml").write_text("[image]\ncrop = 8")
     assert find_model(folder / "dog.onnx").run_files.toml.machine_version == 0
-    (folder / "dog.toml").write_text("[image]\nreduce_jpeg = true")
+    (folder / "dog.toml").write_text("[image]\nlike_pillow = true")
     with pytest.raises(Incompatible):
         play(FakeCluster(), lambda cluster: cluster.deploy("dog", folder / "dog.onnx"))
-    assert check.call_args.args[0] == 8
+    assert check.call_args.args[0] == 12

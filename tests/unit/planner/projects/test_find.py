@@ -45,7 +45,7 @@ def follow(message: object) -> list[FoundModel]:
 def test_a_model_py_keeps_its_files_and_is_told_how_to_serve_its_app(model: Files) -> None:
     found = find({**model, "app.py": APP, "train.csv": "a", ".env": "A=1", "tests/test_a.py": ""})
     before = find_model(Path())
-    assert (found.runtime, contents(found), found.machine_version) == (before.runtime, contents(before), 0)
+    assert (found.runtime, contents(found)) == (before.runtime, contents(before))
     assert "--env-file .env" in found.warnings[0]
     assert [launch(one).app for one in follow(found.warnings[-1])] == ["app:app"]
     assert launch(find({}, route="/predict")) == Launch("app:app", "/predict")

@@ -52,7 +52,6 @@ def test_a_lock_gives_its_main_packages_with_extras_and_markers(tmp_path, files,
     found = packages(tmp_path, files, encoding)
     assert required(found) == ["loop==1 --hash=sha256:ab", "web==1 --hash=sha256:ab"]
     assert required(found, sys_platform="win32") == ["color==1", *required(found)]
-    assert found.machine_version == 8
 
 
 @pytest.mark.parametrize("files", locks(PRIVATE))
@@ -127,7 +126,7 @@ def test_only_a_chosen_list_leads_outside_the_folder(tmp_path):
 
 def test_a_folder_that_needs_no_discovery_keeps_its_packages_with_a_warning(tmp_path):
     found = packages(tmp_path, locks(PYPI)[0], is_discovered=False)
-    assert (found.files, found.machine_version) == (files_in(tmp_path), 0)
+    assert found.files == files_in(tmp_path)
     assert f"--requirements {tmp_path}/uv.lock" in found.notes[0]
     assert "web==1 --hash=sha256:ab" in required(
         packages(tmp_path, {}, is_discovered=False, requirements=tmp_path / "uv.lock")

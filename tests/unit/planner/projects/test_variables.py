@@ -160,5 +160,6 @@ def test_other_env_files_refuse_nothing(files):
 @pytest.mark.parametrize("container", [False, True])
 def test_a_variable_without_effect_does_not_wait_for_an_upgrade(container):
     files = compose("environment: [PYTHONUNBUFFERED=1]") | {"Dockerfile": f"{IMAGE}ENV PYTHONDONTWRITEBYTECODE=1"}
-    assert planned(files, container=container).machine_version < DEFAULTS_SINCE
-    assert planned(compose("environment: [MODE=a]"), container=container).machine_version == DEFAULTS_SINCE
+    assert planned(files, container=container).run_files.launch.machine_version < DEFAULTS_SINCE
+    found = planned(compose("environment: [MODE=a]"), container=container)
+    assert found.run_files.launch.machine_version == DEFAULTS_SINCE

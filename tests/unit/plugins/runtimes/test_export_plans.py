@@ -69,14 +69,14 @@ def test_an_image_classifier_is_served_as_onnx_without_packages(files, has_timm)
 
 
 @pytest.mark.parametrize("task", ["", "embeddings"])
-def test_reduce_jpeg_waits_for_the_upgrade_also_in_an_exported_version(task, tmp_path):
+def test_reduce_jpeg_is_a_setting_also_of_an_exported_version(task, tmp_path):
     choices = Choices(task, options={"reduce_jpeg": "True"})
     kind, selection = select(repository(IMAGES), choices)
-    assert (selection.settings["image"], selection.machine_version) == ({"reduce_jpeg": True}, 8)
+    assert selection.settings["image"] == {"reduce_jpeg": True}
     for file in assemble(kind, selection, [], choices=choices).files:
         (tmp_path / file.name).write_bytes(file.content)
     (tmp_path / "model.onnx").write_bytes(b"graph")
-    assert find_model(tmp_path).machine_version == 8
+    assert find_model(tmp_path).origin().choices == choices
 
 
 @pytest.mark.parametrize(
@@ -118,7 +118,7 @@ def test_an_image_model_that_cannot_be_served_as_it_is_stated_is_refused(changed
 def test_image_embeddings_are_served_as_onnx_by_upgraded_clusters(config, task):
     files = IMAGES | {"config.json": config, "preprocessor_config.json": {"image_processor_type": "BitImageProcessor"}}
     kind, selection = select(repository(files), Choices(task))
-    assert (kind.name, selection.settings["task"], selection.machine_version) == ("onnx", "image-feature-extraction", 7)
+    assert (kind.name, selection.settings["task"]) == ("onnx", "image-feature-extraction")
 
 
 def test_a_model_with_another_head_is_not_taken_for_image_embeddings():
