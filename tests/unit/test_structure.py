@@ -103,7 +103,7 @@ def test_imports_follow_the_order_of_packages_and_stay_in_their_process() -> Non
         if path.parent == TOP:
             continue
         own = layer(module_of(path)) or "scheduler"  # shared parts may name the scheduler's types
-        for module in imports(path):
+        for module in imports(path, types_too=not path.match("plugins/*/registry.py")):  # it names its contracts
             other = layer(module)
             if other is not None and (ORDER.index(other) > ORDER.index(own) or other in NEVER.get(own, ())):
                 wrong.append(f"{path.relative_to(TOP)} imports {module}")

@@ -12,9 +12,9 @@ import os
 import re
 import secrets
 import time
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import Mapping
 from pathlib import Path
-from typing import IO, Final, Protocol
+from typing import IO, TYPE_CHECKING, Final
 
 from idunno.base.disk import Buffer
 from idunno.base.errors import Conflict, InvalidArgument, NotFound
@@ -23,27 +23,12 @@ from idunno.client.admin.archive_folder import Folder
 from idunno.coordinator.state_machine.schema.records import Block
 from idunno.plugins.connectors.registry import connector_of, scheme_of
 
+if TYPE_CHECKING:
+    from idunno.plugins.connectors.registry import Objects
+
 _NAME: Final = re.compile(r"\d{8}T\d{6}Z-(?P<cluster>[0-9a-f]{8})-(?P<index>\d{1,20})-[0-9a-f]{6}\.backup")
 _NAMED: Final = re.compile(rf"(?s)(?P<top>.*/)snapshots/(?P<name>{_NAME.pattern})")
 CLUSTERS_SHOWN_MAX: Final = 5
-
-
-class Objects(Protocol):
-    """The objects under a prefix. Each appears whole or not at all."""
-
-    def url(self, key: str) -> str: ...
-
-    def sizes(self, folder: str) -> AsyncIterator[tuple[str, int]]:
-        """The key and size of each object below `folder`."""
-        ...
-
-    async def read(self, key: str, size: int) -> Buffer:
-        """Raises NotFound, and Corrupt if the object has another size."""
-        ...
-
-    async def download(self, key: str, file: IO[bytes]) -> None: ...
-
-    async def write(self, key: str, content: bytes | Path) -> None: ...
 
 
 class Archive:
@@ -107,12 +92,9 @@ async def open_archive(where: str | os.PathLike[str]) -> Archive:
     if not (scheme := scheme_of(where)):
         return Archive(Folder(Path(where)))
     connector = connector_of(where)
-    if connector is None or connector.name != "s3":
+    if connector is None or not connector.is_store:
         raise InvalidArgument(f"backups cannot be kept at {scheme}://: name s3://BUCKET/PREFIX or a folder")
-    connector.load()  # names the extra if it is missing
-    from idunno.plugins.connectors.s3.client.backups import open_objects
-
-    return Archive(await asyncio.to_thread(open_objects, os.fspath(where)))
+    return Archive(await asyncio.to_thread(connector.backups().open_objects, os.fspath(where)))
 
 
 def find_archive(source: str) -> tuple[str, str | None] | None:

@@ -36,7 +36,7 @@ def is_in_bucket(path: object) -> bool:
     """Only a `str` can be. A gateway and a watched folder deploy a `Path`, so no user can make a
     node connect."""
     connector = connector_of(path)
-    return connector is not None and not connector.is_broker and not connector.is_database
+    return connector is not None and connector.is_store
 
 
 def as_remote(found: FoundModel, path: Path, folder: Path, shown: str) -> FoundModel:

@@ -1,4 +1,4 @@
-# What jobs need from a connector: a URL as their input, and as the target of their results
+# A connector's URL as the input of a job, and as the target of its results
 # (docs/internals/decisions/0034-connectors.md).
 #
 # Rule 1: only a `str` can be a URL, never a `Path`. A gateway, which acts for users, passes only
@@ -6,46 +6,26 @@
 # Rule 2: a URL may hold a password, so messages show `name` and never `url`.
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import IO, TYPE_CHECKING, Protocol, cast
+from typing import IO, TYPE_CHECKING
 
 from idunno.base.errors import DeadlineExceeded, InvalidArgument
 from idunno.client.tables.formats import JSON_LINES, format_of
-from idunno.plugins.connectors.registry import connector_of, scheme_of, without_secrets
+from idunno.plugins.connectors.registry import Connector, connector_for, connector_of, scheme_of, without_secrets
 
 if TYPE_CHECKING:
     from tempfile import TemporaryDirectory
 
     from idunno.client.connection.base import Deadline
+    from idunno.client.files.transfer import Progress
     from idunno.client.jobs.results import JobResults
     from idunno.models.options import Options
     from idunno.models.signature import Signature
 
-type Progress = Callable[[int, int], None]
-"""Gets what is done and the total, which is 0 if it is not known. Call it on the event loop."""
 type Input = tuple[IO[bytes], str] | TemporaryDirectory[str]
 """A temporary file at its beginning with its kind (formats/detection.py), or a folder whose
 files are the rows. The caller closes it."""
-
-
-class JobConnector(Protocol):
-    """The `client` module of a connector that holds the data of jobs.
-
-    Its functions raise only IdunnoError, or OSError for local files, and no message has a secret.
-    They never block the event loop, end soon when they are cancelled, and give up on a silent
-    server.
-    """
-
-    async def open_input(self, source: Source, *, any_files: bool) -> Input:
-        """The whole input. `any_files`: the model takes files of any format."""
-
-    async def check_target(self, target: Target, *, source: Source | None, keep: Sequence[str] | None) -> None:
-        """Raise now what `write_results` would raise after the job, as far as that can be known.
-        `source`: the job's input. `keep`: the kept columns. Each is None if it is not known."""
-
-    async def write_results(self, target: Target, results: JobResults, progress: Progress | None) -> None:
-        """Write all results or none. `progress` counts rows for a database, and else bytes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,10 +37,8 @@ class _Remote:
         return without_secrets(self.url)
 
     @property
-    def _connector(self) -> JobConnector:
-        connector = connector_of(self.url)
-        assert connector is not None
-        return cast(JobConnector, connector.load())
+    def connector(self) -> Connector:
+        return connector_for(self.url)
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,13 +57,26 @@ class Source(_Remote):
         what = f"reading {self.name}"
         try:
             async with asyncio.timeout(deadline.left_s(what)) as limit:
-                opened = await self._connector.open_input(self, any_files=any_files)
+                opened = await self._read(any_files)
         except TimeoutError:
             if not limit.expired():
                 raise
             raise DeadlineExceeded(f"{what} took more than {deadline.total_s:g} s: give a longer timeout") from None
         deadline.renew_default()
         return opened
+
+    async def _read(self, any_files: bool) -> Input:
+        """`any_files`: the model takes files of any format."""
+        if not self.connector.is_database:
+            from idunno.client.buckets.inputs import open_input  # it imports NumPy
+
+            return await open_input(self, any_files=any_files)
+        from idunno.client.jobs.query_columns import roles_for  # so does this
+
+        if not self.query.strip():
+            raise InvalidArgument(f"{self.name} is a database: select its rows with `--query 'SELECT ...'` or `query=`")
+        roles = roles_for(self.signature, self.options)
+        return await self.connector.database().read(self.url, self.query, roles, self.progress), "parquet"
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,10 +92,26 @@ class Target(_Remote):
         return self.format != JSON_LINES
 
     async def check(self, *, source: Source | None = None, keep: Sequence[str] | None = None) -> None:
-        await self._connector.check_target(self, source=source, keep=keep)
+        """Raise now what `write` would raise after the job, as far as that can be known. `source`:
+        the job's input. `keep`: the kept columns. Each is None if it is not known."""
+        if self.connector.is_database:
+            await self.connector.database().check(self.url, self.table, keep)
+        else:
+            from idunno.client.buckets.outputs import check_target
+
+            await check_target(self, source)
 
     async def write(self, results: JobResults, progress: Progress | None = None) -> None:
-        await self._connector.write_results(self, results, progress)
+        """Write all results or none. `progress` counts rows for a database, and else bytes."""
+        from idunno.client.connection.base import TRANSFER_S
+
+        if self.connector.is_database:
+            limit_s = results.client._deadline(TRANSFER_S).total_s
+            await self.connector.database().write(self.url, self.table, results.table(), progress, limit_s)
+        else:
+            from idunno.client.buckets.outputs import write_results
+
+            await write_results(self, results, progress)
 
 
 def source_of(data: object, *, query: str = "", progress: Progress | None = None) -> Source | None:
@@ -142,5 +149,5 @@ def _is_database(url: str) -> bool:
         )
     if connector.is_broker:
         raise InvalidArgument(f"{without_secrets(url)} has no end, so it is not for a job: use `idunno stream add`")
-    connector.load()
+    connector.check_installed()
     return connector.is_database

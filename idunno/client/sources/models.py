@@ -80,7 +80,9 @@ async def fetched(
     shown = "/".join(url.split("/")[:3]) if connector else "sdfs:" if stored else resolved.source
     with local_copy(shown) as folder:
         if connector is not None:
-            path = await connector.load().fetch_model(url, folder, progress)
+            from idunno.client.sources import bucket  # it imports model kinds
+
+            path = await bucket.fetch_model(url, folder, progress)
         elif stored:
             from idunno.client.sources.stored import fetch_model  # it imports model kinds
 

@@ -4,9 +4,20 @@ from __future__ import annotations
 import importlib
 import importlib.util
 import re
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from idunno.base.errors import InvalidArgument
+
+if TYPE_CHECKING:  # the core names the contracts by these
+    from idunno.plugins.connectors.interface.brokers import Broker as Broker
+    from idunno.plugins.connectors.interface.brokers import Consumer as Consumer
+    from idunno.plugins.connectors.interface.brokers import Producer as Producer
+    from idunno.plugins.connectors.interface.databases import Database
+    from idunno.plugins.connectors.interface.databases import Roles as Roles
+    from idunno.plugins.connectors.interface.stores import Backups, Locations, Store
+    from idunno.plugins.connectors.interface.stores import Bucket as Bucket
+    from idunno.plugins.connectors.interface.stores import Object as Object
+    from idunno.plugins.connectors.interface.stores import Objects as Objects
 
 _SCHEME: Final = re.compile(r"((?:jdbc:)?[A-Za-z][A-Za-z0-9+]*)://")  # as a path, JDBC's would show its password
 
@@ -17,9 +28,13 @@ class Connector(NamedTuple):
     library: str
     """The module that the extra installs."""
     is_broker: bool = False
-    """It carries streams (features/streams/core/brokers.py). The others hold the data of jobs."""
+    """It carries streams. The others hold the data of jobs."""
     is_database: bool = False
     """An input is a query, and an output is a table."""
+
+    @property
+    def is_store(self) -> bool:
+        return not (self.is_broker or self.is_database)
 
     def is_installed(self) -> bool:
         return importlib.util.find_spec(self.library) is not None
@@ -30,11 +45,29 @@ class Connector(NamedTuple):
 
         return extra_command(self.name)
 
-    def load(self) -> Any:
-        """Its `client` module. Raises InvalidArgument."""
+    def check_installed(self) -> None:
+        """Raises InvalidArgument, as do the methods that load a contract's module."""
         if not self.is_installed():
             raise InvalidArgument(f"the {self.name} connector needs an extra: run `{self.install_command}`")
-        return importlib.import_module(f"idunno.plugins.connectors.{self.name}.client")
+
+    def broker(self) -> Broker:
+        return cast("Broker", self._load("broker"))
+
+    def database(self) -> Database:
+        return cast("Database", self._load("database"))
+
+    def store(self) -> Store:
+        return cast("Store", self._load("store"))
+
+    def backups(self) -> Backups:
+        return cast("Backups", self._load("backups"))
+
+    def locations(self) -> Locations:
+        return cast("Locations", self._load("locations"))
+
+    def _load(self, module: str) -> object:
+        self.check_installed()
+        return importlib.import_module(f"idunno.plugins.connectors.{self.name}.{module}")
 
 
 _S3: Final = Connector("s3", "obstore")
@@ -62,6 +95,13 @@ def connector_of(url: object) -> Connector | None:
     scheme = scheme_of(url)
     is_sqlalchemy = scheme.startswith("postgresql+")  # which names its driver there
     return _POSTGRES if is_sqlalchemy else CONNECTORS.get(scheme)
+
+
+def connector_for(url: str) -> Connector:
+    """For a URL that was checked before."""
+    connector = connector_of(url)
+    assert connector is not None
+    return connector
 
 
 def without_secrets(url: str) -> str:

@@ -4,7 +4,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from idunno.plugins.connectors.kafka.client import connection
+from idunno.plugins.connectors.kafka import connection
 from idunno.plugins.connectors.registry import connector_of
 from tests.connectors.brokers.support import Redis, persist, spec
 from tests.connectors.mock_kafka import MockKafka
@@ -38,10 +38,10 @@ def topic():
 
 class Clients(ExitStack):
     def consumer(self, url, attempt=1, **changes):
-        return self.enter_context(closing(persist(connector_of(url).load().consumer, spec(url, **changes), attempt)))
+        return self.enter_context(closing(persist(connector_of(url).broker().consumer, spec(url, **changes), attempt)))
 
     def producer(self, url):
-        return self.enter_context(closing(persist(connector_of(url).load().producer, url)))
+        return self.enter_context(closing(persist(connector_of(url).broker().producer, url)))
 
     def write(self, url, messages):
         producer = self.producer(url)

@@ -1,4 +1,4 @@
-# What features/streams/core/brokers.py asks of a broker.
+# What plugins/connectors/interface/brokers.py asks of a broker.
 import pytest
 
 from idunno.base.errors import Conflict, InvalidArgument, Unavailable

@@ -107,7 +107,7 @@ async def test_a_session_that_the_server_ends_is_an_error(db):
 
 @pytest.mark.parametrize("is_silent", [False, True])
 async def test_cancelling_stops_the_query_and_waits_for_no_silent_server(db, monkeypatch, is_silent):
-    monkeypatch.setattr("idunno.plugins.connectors.postgres.client.session.STOP_S", 0.2)
+    monkeypatch.setattr("idunno.plugins.connectors.postgres.session.STOP_S", 0.2)
     reading = asyncio.create_task(read(db.url, SLEEPS))
     [pid] = await asyncio.to_thread(until, lambda: db.sessions("PgSleep"), "the query")
     if is_silent:
@@ -121,7 +121,7 @@ async def test_cancelling_stops_the_query_and_waits_for_no_silent_server(db, mon
 
 
 async def test_a_server_that_never_answers_meets_a_deadline(db, monkeypatch):
-    monkeypatch.setattr("idunno.plugins.connectors.postgres.client.session.STOP_S", 0.1)
+    monkeypatch.setattr("idunno.plugins.connectors.postgres.session.STOP_S", 0.1)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = f"postgresql://ann@127.0.0.1:{silent.getsockname()[1]}/shop"
         with pytest.raises(Unavailable, match="timeout expired"):

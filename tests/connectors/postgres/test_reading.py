@@ -110,7 +110,7 @@ async def test_a_bad_query_is_an_error_and_changes_nothing(db, query, why):
 
 
 async def test_rows_are_streamed_in_their_order(db, monkeypatch):
-    monkeypatch.setattr("idunno.plugins.connectors.postgres.client.session.BATCH_BYTES", 1000)
+    monkeypatch.setattr("idunno.plugins.connectors.postgres.session.BATCH_BYTES", 1000)
     table = await read(db.url, "SELECT n FROM generate_series(1, 2000) AS n ORDER BY n DESC")
     assert table["n"].to_pylist() == list(range(2000, 0, -1))
     endless = "SELECT date 'infinity' AS day, generate_series(1, 1e15::bigint)"

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from idunno.plugins.connectors.s3.client import backups, buckets, outputs
+from idunno.plugins.connectors.s3 import backups, buckets, store
 from tests.connectors import seaweed
 from tests.connectors.s3.mock_aws import TABLE, MockAws
 
@@ -57,7 +57,7 @@ def aws(monkeypatch, tmp_path):
         monkeypatch.delenv(name)
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setattr(buckets, "RETRY_S", 0)
-    monkeypatch.setattr(outputs, "PART_BYTES", 1000)
+    monkeypatch.setattr(store, "PART_BYTES", 1000)
     monkeypatch.setattr(backups, "PART_BYTES", 1000)
     with MockAws() as server:
         for name, value in seaweed.environment(server.endpoint).items():

@@ -13,8 +13,8 @@ from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import parse_qsl, unquote, urlsplit
 
+from idunno.client.buckets.inputs import open_input
 from idunno.client.jobs.connectors import Source
-from idunno.plugins.connectors.s3.client import open_input
 
 TABLE = b"x\n1\n"
 LARGE = random.Random(0).randbytes(3000)

@@ -17,7 +17,9 @@ from botocore.utils import ContainerMetadataFetcher
 
 from idunno.base.errors import InvalidArgument, PermissionDenied, Unavailable
 from idunno.client.jobs.connectors import Source, target_of
-from idunno.plugins.connectors.s3.client import backups, buckets, fetch_model, outputs, temporary_credentials
+from idunno.client.sources.bucket import fetch_model
+from idunno.plugins.connectors.s3 import backups, temporary_credentials
+from idunno.plugins.connectors.s3.store import open_bucket
 from tests.connectors.brokers.support import make_certificate
 from tests.connectors.s3.mock_aws import LARGE, TABLE, MockAws, read
 
@@ -26,8 +28,8 @@ from tests.connectors.s3.mock_aws import LARGE, TABLE, MockAws, read
 @pytest.mark.parametrize("content", [b"small", LARGE], ids=["put", "parts"])
 async def test_results_have_checksums_only_for_a_bucket_that_demands_them(aws, has_lock, content):
     aws.has_object_lock = has_lock
-    await outputs.check_target(target_of("s3://lake/out.csv"), source=None, keep=None)
-    await outputs.upload(buckets.open_bucket("s3://lake/out.csv"), io.BytesIO(content), None)
+    await target_of("s3://lake/out.csv").check(source=None)
+    await open_bucket("s3://lake/out.csv").upload(io.BytesIO(content), None)
     assert (aws.objects["lake/out.csv"], aws.uploads) == (content, {})
     assert any(aws.checksums) == has_lock
 
@@ -50,8 +52,8 @@ async def test_a_backup_goes_to_a_locked_bucket_in_another_region(aws, tmp_path)
 @pytest.mark.parametrize("url", ["s3://lake/customers/a.csv", "s3://lake/customers/"])
 async def test_each_bucket_is_used_in_its_own_region(aws, status, url):
     aws.regions, aws.wrong_region_status = {"lake": "eu-west-1", "scores": "ap-south-1"}, status
-    await outputs.check_target(target_of("s3://scores/out.csv"), source=Source(url), keep=None)
-    await outputs.upload(buckets.open_bucket("s3://scores/out.csv"), io.BytesIO(await read(url)), None)
+    await target_of("s3://scores/out.csv").check(source=Source(url))
+    await open_bucket("s3://scores/out.csv").upload(io.BytesIO(await read(url)), None)
     assert aws.objects["scores/out.csv"] == TABLE
 
 

@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import Conflict, NotFound, PermissionDenied
-from idunno.plugins.connectors.s3.client.buckets import open_bucket
+from idunno.plugins.connectors.s3.store import open_bucket
 from tests.connectors import seaweed
 
 pytestmark = pytest.mark.slow

@@ -12,7 +12,7 @@ from idunno.features.doctor.core.locations import of_locations
 from idunno.features.locations.api import CHECK_LOCATIONS
 from idunno.features.locations.main import objects
 from idunno.jobs.store import ABSENT, lacks_conditions
-from idunno.plugins.connectors.s3.client import buckets
+from idunno.plugins.connectors.s3 import buckets
 from idunno.wire.calls import Empty
 from tests.connectors.s3.conditional_server import LACKING, MANNERS, Conditions, tag
 from tests.connectors.s3.mock_aws import Handler, error
@@ -132,6 +132,7 @@ async def test_501_changes_only_large_writes_to_that_folder_until_it_ends(server
         return server.puts()
 
     monkeypatch.setattr(objects, "RANGE_BYTES", 5)
+    monkeypatch.setattr("idunno.plugins.connectors.s3.locations.SMALL_BYTES", 5)
     server.manners["lake/out/"] = "501"
     assert await conditions(b"a", name="1") == ["*", "*", ""]
     assert await conditions(b"a large one", name="2") == [""]

@@ -14,7 +14,7 @@ from idunno.base.errors import Conflict
 from idunno.features.locations.main.objects import ObjectStore
 from idunno.features.locations.service import transfers
 from idunno.jobs.store import ABSENT
-from idunno.plugins.connectors.s3.client import buckets
+from idunno.plugins.connectors.s3 import buckets
 from tests.connectors.s3.mock_aws import Handler, MockAws, error
 from tests.connectors.s3.proxy import Proxy
 from tests.integration.features.locations.support import check_contract, running
@@ -117,7 +117,7 @@ def test_helper_imports_nothing_heavy():
 import sys
 import idunno.features.locations.main.process
 assert "obstore" not in sys.modules
-import idunno.features.locations.main.objects
+import idunno.features.locations.main.objects, idunno.plugins.connectors.s3.locations
 assert not {"numpy", "pyarrow"} & set(sys.modules)
 """
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)

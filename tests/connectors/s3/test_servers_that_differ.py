@@ -8,9 +8,11 @@ from itertools import count
 import pytest
 
 from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied, Unavailable
+from idunno.client.sources.bucket import fetch_model
 from idunno.features.locations.main.objects import ObjectStore
 from idunno.jobs.store import ABSENT
-from idunno.plugins.connectors.s3.client import backups, buckets, fetch_model, outputs
+from idunno.plugins.connectors.s3 import backups, buckets
+from idunno.plugins.connectors.s3.store import open_bucket
 from tests.connectors import seaweed
 from tests.connectors.s3.mock_aws import LARGE, TABLE, Handler, error, read
 from tests.integration.features.locations.support import running
@@ -44,7 +46,7 @@ def real(s3_server):
 
 
 async def keys(prefix):
-    return [meta["path"] async for page in buckets.open_bucket("s3://lake").pages(prefix, 2) for meta in page]
+    return [meta["path"] async for page in open_bucket("s3://lake").pages(prefix, 2) for meta in page]
 
 
 @pytest.mark.parametrize(("status", "code"), [(400, "RequestTimeout"), (400, "Throttling"), (409, "OperationAborted")])
@@ -61,7 +63,7 @@ async def test_every_kind_of_request_is_repeated_after_a_transient_code(
     refuse(is_first, status, code)
     assert await read("s3://lake/customers/") == TABLE
     (tmp_path / "staged").write_bytes(LARGE)
-    await outputs.upload(buckets.open_bucket("s3://lake/out"), io.BytesIO(LARGE), None)
+    await open_bucket("s3://lake/out").upload(io.BytesIO(LARGE), None)
     await backups.open_objects("s3://lake").write("backup", tmp_path / "staged")
     await store.publish("s3://lake/", "part", "staged", ABSENT)
     await store.delete("s3://lake/", [await store.stat("s3://lake/", "customers/a.csv")])

@@ -7,8 +7,8 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 import pytest
 
 from idunno.base.errors import InvalidArgument
-from idunno.plugins.connectors.s3.client.buckets import split_url
-from idunno.plugins.connectors.s3.client.settings import ANONYMOUS, find_settings
+from idunno.plugins.connectors.s3.buckets import split_url
+from idunno.plugins.connectors.s3.settings import ANONYMOUS, find_settings
 
 CONFIG = """
 [default]

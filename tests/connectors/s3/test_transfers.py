@@ -13,13 +13,17 @@ import pyarrow.parquet as pq
 import pytest
 
 from idunno.base.errors import Conflict, InvalidArgument, NotFound, NotReady, PermissionDenied, Unavailable
+from idunno.client.buckets import downloads
+from idunno.client.buckets.inputs import open_input
 from idunno.client.jobs.connectors import Source, source_of, target_of
 from idunno.client.sources.models import fetched
 from idunno.client.sources.provenance import Resolved
 from idunno.models.kinds.repositories import Choices
 from idunno.planner.runs.options import ProjectOptions
 from idunno.plugins.connectors import registry
-from idunno.plugins.connectors.s3.client import buckets, downloads, open_input, outputs
+from idunno.plugins.connectors.interface.stores import Object
+from idunno.plugins.connectors.s3 import buckets
+from idunno.plugins.connectors.s3.store import open_bucket
 from tests.connectors import seaweed
 
 pytestmark = pytest.mark.slow
@@ -168,7 +172,7 @@ async def test_no_key_leaves_the_folder_or_replaces_a_file(s3, tmp_path, name):
     (folder := tmp_path / "folder").mkdir()
     (folder / "taken").write_text("mine")
     with pytest.raises(InvalidArgument):
-        await downloads.Download(buckets.open_bucket(s3.url)).to_folder({name: downloads.Object("k", 0, "")}, folder)
+        await downloads.Download(open_bucket(s3.url)).to_folder({name: Object("k", 0, "")}, folder)
     assert [path.read_text() for path in tmp_path.rglob("*") if path.is_file()] == ["mine"]
 
 
@@ -214,11 +218,11 @@ async def test_a_failed_write_leaves_the_old_object_and_no_upload(s3, s3_server,
                 raise OSError("the disk has failed")
             return super().read(size)
 
-    monkeypatch.setattr(outputs, "PART_BYTES", 5 * MIB)
+    monkeypatch.setattr("idunno.plugins.connectors.s3.store.PART_BYTES", 5 * MIB)
     fill(s3, {"out": "old"})
     line.on_bytes = lambda count: fault == "server gone" and count > MIB
     loop, before = asyncio.get_running_loop(), s3_server.uploads()
-    task = asyncio.create_task(outputs.upload(buckets.open_bucket(f"{s3.url}/out"), File(bytes(40 * MIB)), None))
+    task = asyncio.create_task(open_bucket(f"{s3.url}/out").upload(File(bytes(40 * MIB)), None))
     with pytest.raises({"cancelled": asyncio.CancelledError, "unreadable": OSError}.get(fault, Unavailable)):
         await task
     assert s3.store.get("out").bytes() == b"old"
@@ -227,7 +231,7 @@ async def test_a_failed_write_leaves_the_old_object_and_no_upload(s3, s3_server,
 
 async def test_a_large_result_is_uploaded_in_parts_with_progress(s3):
     content, seen = random.Random(0).randbytes(9 * MIB), []
-    await outputs.upload(buckets.open_bucket(f"{s3.url}/out"), io.BytesIO(content), lambda *both: seen.append(both))
+    await open_bucket(f"{s3.url}/out").upload(io.BytesIO(content), lambda *both: seen.append(both))
     assert s3.store.get("out").bytes() == content
     assert seen == [(0, 9 * MIB), (8 * MIB, 9 * MIB), (9 * MIB, 9 * MIB)]
 

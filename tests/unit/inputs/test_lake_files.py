@@ -16,14 +16,14 @@ import pyarrow.parquet.encryption as encryption
 import pytest
 
 from idunno.base.errors import InvalidArgument
+from idunno.client.buckets.parquet_parts import merge_parquet
+from idunno.client.buckets.text_parts import merge_csv, merge_json_lines
 from idunno.formats.table_parts import parts_of
 from idunno.inputs.common import record_file
 from idunno.inputs.common.rows import Budget, Chunk
 from idunno.inputs.formats import open_bytes
 from idunno.models.options import NO_OPTIONS, Options
 from idunno.models.signature import Signature, TensorSpec
-from idunno.plugins.connectors.s3.client.parquet_parts import merge_parquet
-from idunno.plugins.connectors.s3.client.text_parts import merge_csv, merge_json_lines
 from tests.support.frames import FRAME, planned, read_all, rows_of
 from tests.support.tables import TEXT, port, signature
 

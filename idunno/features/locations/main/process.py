@@ -19,7 +19,6 @@ from idunno.features.locations.main.copying import os_error
 from idunno.features.locations.main.folders import THREADS_PER_REQUEST, SharedFolder
 from idunno.jobs.store import check_count
 from idunno.jobs.urls import FILE
-from idunno.plugins.connectors.registry import CONNECTORS
 
 if TYPE_CHECKING:
     from idunno.features.locations.main.objects import ObjectStore
@@ -98,7 +97,6 @@ class Transfers:
         if root.startswith(FILE):
             return SharedFolder(root, self._directory)
         if self._objects is None:
-            CONNECTORS["s3"].load()  # names the extra if it is missing
             from idunno.features.locations.main.objects import ObjectStore
 
             self._objects = ObjectStore(self._directory)

@@ -1,18 +1,9 @@
-# What a stream needs of a message broker. A connector's `client` module is a Broker.
-#
-# Rule 1: every method blocks for a few seconds at most, and one thread calls them.
-# Rule 2: any method may raise Unavailable, with a reason that users can act on and without secrets.
-#         The same call is then repeated on the same object, which reconnects by itself.
-# Rule 3: a method raises Conflict if the consumer has lost its place: to another node, or with a
-#         broker that lost its data. The stream then opens all again, at the committed offsets.
+# What a stream and a broker's connector hand each other.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Protocol
 
 import msgspec
-
-from idunno.features.streams.api import StreamSpec
 
 type Headers = Sequence[tuple[str, bytes | None]]
 
@@ -30,62 +21,3 @@ class Message(msgspec.Struct, frozen=True, gc=False):
     """Why the consumer cannot read it as a request, which makes it a dead letter."""
     partition_count: int = 1
     """Of the source."""
-
-
-def taken_by(stream: str, group: str) -> str:
-    """Why a consumer refuses the group of another stream."""
-    return (
-        f"the group {group} belongs to the stream {stream}: use another group, "
-        "or see `idunno docs streams` for how to hand it over"
-    )
-
-
-class Consumer(Protocol):
-    def poll(self, limit: int, wait_s: float) -> list[Message]:
-        """The next messages, in order within each partition. It waits only while there is none. The
-        first ones are those that an earlier consumer has not committed. Their size is bounded by
-        about BATCH_BYTES, or else by the consumer's prefetch."""
-        ...
-
-    def commit(self, messages: Sequence[Message]) -> None:
-        """Record that these are done. They are the oldest polled ones that are not committed."""
-        ...
-
-    def keep_alive(self) -> None:
-        """Called about once a second while the stream waits for something else."""
-        ...
-
-    def lag(self) -> int:
-        """The number of messages that are not committed."""
-        ...
-
-    def close(self) -> None:
-        """Commits nothing, and raises nothing."""
-        ...
-
-
-class Producer(Protocol):
-    def send(self, messages: Sequence[Message]) -> None:
-        """Take these for the next `flush`. Raises nothing."""
-        ...
-
-    def flush(self) -> dict[int, str]:
-        """Return when the broker has acknowledged all that was sent, in order within a partition.
-        A repeated call writes no message twice. Returns the messages that the broker will never
-        take, such as too large ones: the reason by the index in `send`. A fault that is not the
-        message's own, such as a missing permission, raises Unavailable."""
-        ...
-
-    def close(self) -> None:
-        """Drops what is not acknowledged, and raises nothing."""
-        ...
-
-
-class Broker(Protocol):
-    """Both also raise InvalidArgument, for settings that cannot work."""
-
-    def consumer(self, stream: StreamSpec, attempt: int) -> Consumer:
-        """`attempt` increases with each node that takes the stream."""
-        ...
-
-    def producer(self, url: str) -> Producer: ...

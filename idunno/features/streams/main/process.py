@@ -27,10 +27,9 @@ from idunno.base.errors import IdunnoError, InvalidArgument, Unavailable
 from idunno.client.api import Cluster, connect_async
 from idunno.features.streams.api import PREDICT_EACH, Assignment, Input, Outcome, PredictEach, Progress
 from idunno.features.streams.core.addresses import parse
-from idunno.features.streams.core.brokers import Broker
 from idunno.features.streams.main.pump import Pump
 from idunno.models.timeouts import TIMEOUT_MAX_S
-from idunno.plugins.connectors.registry import connector_of
+from idunno.plugins.connectors.registry import connector_for
 from idunno.wire.calls import receive_all, send_all
 
 REPORT_S: Final = 0.5
@@ -97,25 +96,20 @@ class Process:
         self.check_lease()
         spec, attempt = self.assignment.spec, self.assignment.attempt
         with ExitStack() as opened:
-            target = opened.enter_context(closing(_broker(spec.target).producer(spec.target)))
+            target = opened.enter_context(closing(connector_for(spec.target).broker().producer(spec.target)))
             try:
-                dead_letters = opened.enter_context(closing(_broker(spec.dead_letters).producer(spec.dead_letters)))
+                dead_letters = opened.enter_context(
+                    closing(connector_for(spec.dead_letters).broker().producer(spec.dead_letters))
+                )
             except IdunnoError as error:  # most users have never named this topic
                 raise type(error)(f"{error}; this is the topic for bad messages, which --dead-letters sets") from error
-            source = opened.enter_context(closing(_broker(spec.source).consumer(spec, attempt)))
+            source = opened.enter_context(closing(connector_for(spec.source).broker().consumer(spec, attempt)))
             pump = Pump(spec, parse(spec.source).name, self, source, target, dead_letters)
             while not self.stopping.is_set():
                 pump.step()
 
     def _report(self, problem: str, *, is_local: bool) -> None:
         self.progress = replace(self.progress, problem=problem, is_local=is_local, is_of_model=False, lag=None)
-
-
-def _broker(url: str) -> Broker:
-    connector = connector_of(url)
-    assert connector is not None, "the node has checked the URL"
-    broker: Broker = connector.load()
-    return broker
 
 
 def _print(progress: Progress) -> None:

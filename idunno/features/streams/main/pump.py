@@ -9,15 +9,18 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from concurrent import futures
 from itertools import accumulate, takewhile
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from msgspec.structs import replace
 
 from idunno.base.errors import DecodeError, IdunnoError, ModelFailed, TooLarge, Unavailable
 from idunno.features.streams.api import BATCH_BYTES, BATCH_MESSAGES_MAX, Input, Outcome, Progress, StreamSpec
-from idunno.features.streams.core.brokers import Consumer, Message, Producer
+from idunno.features.streams.core.brokers import Message
 from idunno.features.streams.core.messages import ERROR, OWN_FAULTS, dead_letter_of, output_of, request_of, stub_of
 from idunno.formats.detection import framing_fault
+
+if TYPE_CHECKING:
+    from idunno.plugins.connectors.registry import Consumer, Producer
 
 POLL_S: Final = 0.5
 LAG_S: Final = 1.0

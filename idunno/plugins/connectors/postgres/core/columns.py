@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from idunno.base.errors import InvalidArgument
+from idunno.plugins.connectors.interface import InvalidArgument
 from idunno.plugins.connectors.postgres.core.sql import quoted
 
 SOURCE_TYPE: Final = b"idunno.postgres.type"

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
-from idunno.base.errors import InvalidArgument
+from idunno.plugins.connectors.interface import InvalidArgument
 
 NAME_BYTES_MAX: Final = 63
 """The server cuts longer names."""

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Final
 from urllib.parse import quote, unquote_to_bytes
 
-from idunno.base.errors import InvalidArgument
+from idunno.plugins.connectors.interface import InvalidArgument
 
 DEFAULTS: Final = {
     "connect_timeout": "10",
