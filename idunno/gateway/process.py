@@ -168,7 +168,7 @@ class Process:
             case Routes():
                 self._change_routes(message)
             case ChannelCloses():
-                self.dispatcher.drain_channel(message.number, is_patient=message.is_patient)
+                self.dispatcher.drain_channel(message.number, without_deadline=message.without_deadline)
             case CloseIfIdle():
                 self._link.respond(ClosedIfIdle(message.id, self.dispatcher.close_if_idle(message.number)))
             case Woken():

@@ -68,6 +68,7 @@ from idunno.worker.hosting.loads import ROOM_S, ModelLoader
 from idunno.worker.hosting.model_code import ModelCode
 from idunno.worker.hosting.replays import PrepareReplay
 from idunno.worker.hosting.restarts import SettingsSource
+from idunno.worker.hosting.setup import SetupSources
 from idunno.worker.hosting.sleep import SleepWatch
 from idunno.worker.hosting.unloader import Unloader
 from idunno.worker.model_reports import ModelReports
@@ -479,11 +480,8 @@ class Agent:
             self.loader,
             cores=self._cores,
             local_path=self._disk.local_path,
-            files_of=self._files_of,
             on_change=self._on_host_change,
-            store=self._files,
-            code=self.code,
-            prepare_replay=self._prepare_replay,
+            sources=SetupSources(self._files, self.code, self._files_of, self._prepare_replay),
             settings=self._settings,
         )
 

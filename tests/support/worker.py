@@ -33,7 +33,6 @@ from idunno.worker.hosting.version import HeldVersion
 from idunno.worker.processes.life_cycle import Process, ProcessTable
 from idunno.worker.processes.reasons import CHECK_DONE
 from idunno.worker.processes.standby import Standby
-from idunno.worker.processes.threads import ProcessThreads
 
 EXAMPLES: Final = Path(__file__).parents[2] / "examples" / "digits"
 
@@ -233,17 +232,17 @@ def assigned_models(agent):
 
 
 def lone_starter(assignment, runners, cores, folder):
-    """A ProcessStarter without a host, and the threads and processes that it works on."""
+    """A ProcessStarter without a host, and the version that it works on."""
     processes = ProcessTable((assignment.model, assignment.version), Mock())
-    version, threads = HeldVersion(assignment, processes, Mock(), Mock()), ProcessThreads(processes, cores)
+    version = HeldVersion(assignment, processes, Mock(), cores, Mock())
     version.signature_file = SimpleNamespace(completed=lambda signature: signature)
     restarts = Restarts(assignment, SettingsSource(), processes, Mock())
-    starter = ProcessStarter(version, threads, restarts, runners, Standby(), lambda _: str(folder))
-    return SimpleNamespace(processes=processes, threads=threads), starter
+    starter = ProcessStarter(version, restarts, runners, Standby(), lambda _: str(folder))
+    return version, starter
 
 
-async def load_and_end(host, starter):
-    process = host.processes.add(Process())
+async def load_and_end(version, starter):
+    process = version.processes.add(Process())
     await starter.load(process, None, NO_CARDS, NO_SETTINGS, is_private=False, replaces=None)
-    await host.processes.end([process], CHECK_DONE)
+    await version.processes.end([process], CHECK_DONE)
     return process

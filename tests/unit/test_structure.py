@@ -155,7 +155,13 @@ def test_folders_import_each_other_in_one_direction() -> None:
 
 
 @pytest.mark.parametrize(
-    "folders", [("cli",), ("client/deploy", "client/declarations", "client/api.py"), ("models", "planner")]
+    "folders",
+    [
+        ("cli",),
+        ("client/deploy", "client/declarations", "client/api.py"),
+        ("models", "planner"),
+        ("worker/hosting", "worker/processes"),
+    ],
 )
 def test_the_modules_of_commands_and_deploys_form_no_cycle(folders: tuple[str, ...]) -> None:
     """Imports in functions count, and so do those for types."""

@@ -198,7 +198,7 @@ class ChannelCloses(msgspec.Struct, frozen=True, tag="closes"):
     """Stop using the channel, and send ChannelFree when nothing is in flight on it."""
 
     number: int
-    is_patient: bool = False
+    without_deadline: bool = False
     """Its WebSockets stay open, unless the message comes again without this."""
 
 

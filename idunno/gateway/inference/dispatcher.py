@@ -199,7 +199,7 @@ class Dispatcher:
         for channel in self._local_channels():
             channel.web.tunnels.drain()
 
-    def drain_channel(self, number: int, *, is_patient: bool = False) -> None:
+    def drain_channel(self, number: int, *, without_deadline: bool = False) -> None:
         """Send nothing more on this channel, and notify the node once it has drained."""
         if (channel := self._serving_channel(number)) is not None:
             self._remove_from_pool(channel)
@@ -208,7 +208,7 @@ class Dispatcher:
             self._link.report_drained(number)
             return
         if channel.has_streams or channel.in_flight:
-            if not is_patient:
+            if not without_deadline:
                 channel.web.tunnels.drain()
             self._link.report_open_requests(number)
             self._sweep_soon()

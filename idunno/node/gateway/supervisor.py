@@ -352,11 +352,11 @@ class GatewaySupervisor:
         self._routes_due = True
         self._sync_soon()
 
-    async def channel_closes(self, channel: ProcessChannel, *, is_patient: bool = False) -> None:
+    async def channel_closes(self, channel: ProcessChannel, *, without_deadline: bool = False) -> None:
         if self.is_stopping:
             await self._app_links.callers_ended(channel.model)
         self._unsent_channels.pop(channel.number, None)
-        await self._drains.drain(channel, is_patient=is_patient)
+        await self._drains.drain(channel, without_deadline=without_deadline)
 
     async def close_if_idle(self, channel: ProcessChannel) -> bool:
         self._unsent_channels.pop(channel.number, None)

@@ -89,9 +89,9 @@ class OnlineRequests:
         if self._channel is not None:
             self._channels.opened(self._channel, signature)
 
-    async def withdraw(self, *, is_patient: bool = False) -> None:
+    async def withdraw(self, *, without_deadline: bool = False) -> None:
         if self._channel is not None:
-            await self._channels.withdraw(self._channel, is_patient=is_patient)
+            await self._channels.withdraw(self._channel, without_deadline=without_deadline)
 
     async def withdraw_if_idle(self, since_s: float) -> bool:
         """As in Runner."""

@@ -155,9 +155,9 @@ class Listener(Protocol):
         """Called again when the signature has changed."""
         ...
 
-    async def channel_closes(self, channel: ProcessChannel, *, is_patient: bool = False) -> None:
-        """Returns when the channel is unused, or at the end of the drain. `is_patient`: the drain
-        has no end and closes no WebSocket. It may be cancelled, and followed by an ordinary one."""
+    async def channel_closes(self, channel: ProcessChannel, *, without_deadline: bool = False) -> None:
+        """Returns when the channel is unused, or at the end of the drain. A drain
+        `without_deadline` closes no WebSocket, and may be cancelled for an ordinary one."""
         ...
 
     async def close_if_idle(self, channel: ProcessChannel) -> bool:
@@ -243,9 +243,9 @@ class ProcessChannels:
                 reached = reached_from((link.target for link in channel.links), targets_of)
                 channel.link_waits.set(any(target in self._waking for target in reached))
 
-    async def withdraw(self, channel: ProcessChannel, *, is_patient: bool = False) -> None:
+    async def withdraw(self, channel: ProcessChannel, *, without_deadline: bool = False) -> None:
         if channel.number in self._open and self.listener is not None:
-            await self.listener.channel_closes(channel, is_patient=is_patient)
+            await self.listener.channel_closes(channel, without_deadline=without_deadline)
 
     async def withdraw_if_idle(self, channel: ProcessChannel) -> bool:
         if channel.number in self._open and self.listener is not None:

@@ -4,7 +4,7 @@
 # Rule 1: A version that is set up but not loaded is *asleep*. A task or request wakes (loads) it.
 #         It gets more processes (core/cores.py) if memory allows and tasks or the scheduler
 #         (keeper.py) need them. It is asleep again when other models need the memory (loads.py), or
-#         it is idle (unloader.py, hosting/sleep.py). Only polls tell the scheduler.
+#         it is idle (unloader.py, sleep.py). Only polls tell the scheduler.
 # Rule 2: A failure of the set-up is reported at once. After that, or a failure to restart, only a
 #         load makes the version ready.
 from __future__ import annotations
@@ -22,25 +22,23 @@ from idunno.models.hosted.devices import NO_CARDS, Cards
 from idunno.models.signature import Signature, with_timeouts
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.scheduler.state.printed_lines import without_lines
-from idunno.sdfs.client.file_client import FileClient
 from idunno.worker.core.cores import Cores
 from idunno.worker.hosting.host_tasks import HostTasks
 from idunno.worker.hosting.loading import ProcessLoads
 from idunno.worker.hosting.loads import Eviction, ModelLoader
-from idunno.worker.hosting.model_code import LacksPython, ModelCode, Unresolvable
+from idunno.worker.hosting.model_code import LacksPython, Unresolvable
 from idunno.worker.hosting.process_queue import ProcessQueue
 from idunno.worker.hosting.recovery import Recovery
 from idunno.worker.hosting.replacer import Replacer
-from idunno.worker.hosting.replays import PrepareReplay, VersionRefused
+from idunno.worker.hosting.replays import VersionRefused
 from idunno.worker.hosting.restarts import Restarts, SettingsSource
-from idunno.worker.hosting.setup import FilesOf, VersionSetup
+from idunno.worker.hosting.setup import SetupSources, VersionSetup
 from idunno.worker.hosting.starter import ProcessStarter
 from idunno.worker.hosting.version import SERVING_STATES, TRANSITIONS, HeldVersion, State
 from idunno.worker.processes import reasons
 from idunno.worker.processes.life_cycle import Process, ProcessTable
 from idunno.worker.processes.reasons import Reason
 from idunno.worker.processes.runner import CodeFailed
-from idunno.worker.processes.threads import ProcessThreads
 from idunno.worker.processes.warm_runners import WarmRunners
 from idunno.worker.storage.cache import Cache
 from idunno.worker.storage.model_files import ModelFiles
@@ -60,11 +58,8 @@ class ModelHost:
         *,
         cores: Cores,
         local_path: Callable[[str], str],
-        files_of: FilesOf,
         on_change: Callable[[ModelHost], None],
-        store: FileClient,
-        code: ModelCode,
-        prepare_replay: PrepareReplay | None = None,
+        sources: SetupSources,
         settings: SettingsSource,
     ) -> None:
         self.assignment, self.key = assignment, (assignment.model, assignment.version)
@@ -75,27 +70,16 @@ class ModelHost:
         self._loader, self._on_change, self._settings = loader, on_change, settings
         self._tasks = HostTasks(self.key, self._on_task_failed)
         self.processes, self.files = ProcessTable(self.key, self), ModelFiles(cache)
-        self.version = version = HeldVersion(assignment, self.processes, self.files, self._on_step)
-        self.cost, self.threads = version.cost, ProcessThreads(self.processes, cores)
+        self.version = version = HeldVersion(assignment, self.processes, self.files, cores, self._on_step)
+        self.cost, self.threads = version.cost, version.threads
         self.restarts = restarts = Restarts(assignment, settings, self.processes, self._replace)
-        self.starter = starter = ProcessStarter(version, self.threads, restarts, runners, loader.standby, local_path)
+        self.starter = starter = ProcessStarter(version, restarts, runners, loader.standby, local_path)
         self.loads = loads = ProcessLoads(version, loader, starter, restarts, self._claim_cards)
-        self.queue = ProcessQueue(version, loader, loads, self.threads, lambda: self.processes_max)
+        self.queue = ProcessQueue(version, loader, loads, lambda: self.processes_max)
         self._recovery = Recovery(version, loader, loads, restarts, self._let_go)
-        self._replacer = Replacer(version, loader, loads, restarts, self.threads, self.awake)
+        self._replacer = Replacer(version, loader, loads, restarts, self.awake)
         eviction = Eviction(self.shed_process, lambda reason: self.unload(reason) or self._recovery.give_way())
-        self.setup = VersionSetup(
-            version,
-            loader,
-            loads,
-            starter,
-            restarts,
-            eviction=eviction,
-            code=code,
-            store=store,
-            files_of=files_of,
-            prepare_replay=prepare_replay,
-        )
+        self.setup = VersionSetup(version, loader, loads, starter, restarts, sources, eviction)
 
     def start(self) -> None:
         """Set the model up in the background, and keep it running."""
@@ -288,9 +272,8 @@ class ModelHost:
 
     def on_exit(self, process: Process, reason: Reason) -> None:
         if process.child is not None and (process.has_served or reason is reasons.LOAD_FAILED):
-            self._loader.ends.add(
-                self.key, process.child.pid, self._explained(reason), had_state=self.version.is_single
-            )
+            reason = self._explained(reason)
+            self._loader.ends.add(self.key, process.child.pid, reason, had_state=self.version.is_single)
         if not self.processes.records and self.state in ("asleep", "waiting for memory"):
             self._let_go()
             self._loader.idle_changed.set()

@@ -17,7 +17,7 @@ from idunno.worker.hosting.version import HeldVersion
 from idunno.worker.processes import reasons
 from idunno.worker.processes.life_cycle import Process
 from idunno.worker.processes.runner import Runner
-from idunno.worker.processes.threads import MEASURE_MS, ProcessThreads
+from idunno.worker.processes.threads import MEASURE_MS
 
 log = logging.getLogger("idunno.worker")
 
@@ -32,15 +32,10 @@ class ProcessQueue:
     """The part of a host that tasks call. Each of them keeps the model `awake`."""
 
     def __init__(
-        self,
-        version: HeldVersion,
-        loader: ModelLoader,
-        loads: ProcessLoads,
-        threads: ProcessThreads,
-        processes_max: Callable[[], int],
+        self, version: HeldVersion, loader: ModelLoader, loads: ProcessLoads, processes_max: Callable[[], int]
     ) -> None:
         self._version, self._key, self._processes, self._loader = version, version.key, version.processes, loader
-        self._loads, self._threads, self._processes_max = loads, threads, processes_max
+        self._loads, self._threads, self._processes_max = loads, version.threads, processes_max
         self._turns: deque[object] = deque()
         self._tasks = Tasks()
         self._retry_at_ms = self._measured_at_ms = 0

@@ -14,7 +14,6 @@ from idunno.worker.hosting.version import HeldVersion
 from idunno.worker.processes import reasons
 from idunno.worker.processes.life_cycle import Process
 from idunno.worker.processes.reasons import Reason
-from idunno.worker.processes.threads import ProcessThreads
 
 
 class Replacer:
@@ -26,11 +25,10 @@ class Replacer:
         loader: ModelLoader,
         loads: ProcessLoads,
         restarts: Restarts,
-        threads: ProcessThreads,
         awake: Callable[[], AbstractAsyncContextManager[None]],
     ) -> None:
         self._version, self._key, self._processes, self._loader = version, version.key, version.processes, loader
-        self._loads, self._restarts, self._threads, self._awake = loads, restarts, threads, awake
+        self._loads, self._restarts, self._threads, self._awake = loads, restarts, version.threads, awake
 
     async def replace(self, old: Process, reason: Reason) -> None:
         """With a volume or reserved GPUs, or without memory for a second process, the old one ends

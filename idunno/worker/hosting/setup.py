@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from typing import Final
+from typing import Final, NamedTuple
 
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models.hosted.devices import why_not_on_gpu
@@ -43,7 +43,14 @@ SLOW_LOAD_MS: Final = 10_000
 PROGRESS_MS: Final = 30_000
 """It is told again at this interval."""
 
-type FilesOf = Callable[[Assignment], Awaitable[Sequence[ModelFile]]]
+
+class SetupSources(NamedTuple):
+    """Where a set-up gets a version's signature, packages, list of files and replay."""
+
+    store: FileClient
+    code: ModelCode
+    files_of: Callable[[Assignment], Awaitable[Sequence[ModelFile]]]
+    prepare_replay: PrepareReplay | None
 
 
 class VersionSetup:
@@ -56,16 +63,12 @@ class VersionSetup:
         loads: ProcessLoads,
         starter: ProcessStarter,
         restarts: Restarts,
-        *,
+        sources: SetupSources,
         eviction: Eviction,
-        code: ModelCode,
-        store: FileClient,
-        files_of: FilesOf,
-        prepare_replay: PrepareReplay | None,
     ) -> None:
         self._version, self._loader, self._loads, self._starter = version, loader, loads, starter
-        self._restarts, self._eviction, self._code, self._store = restarts, eviction, code, store
-        self._files_of, self._prepare_replay = files_of, prepare_replay
+        self._restarts, self._eviction = restarts, eviction
+        self._store, self._code, self._files_of, self._prepare_replay = sources
         self._installation = AsyncExitStack()
         self._load_allowed, self._must_test_load = asyncio.Event(), version.assignment.is_untried
         self._is_replaying = False

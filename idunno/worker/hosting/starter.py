@@ -30,7 +30,6 @@ from idunno.worker.hosting.version import HeldVersion
 from idunno.worker.processes.life_cycle import Process
 from idunno.worker.processes.runner import ModelDied, ProcessRole, Runner
 from idunno.worker.processes.standby import Standby
-from idunno.worker.processes.threads import ProcessThreads
 from idunno.worker.processes.warm_runners import WarmRunners
 from idunno.worker.storage.working_folder import COPIED_BYTES_MAX
 
@@ -44,14 +43,13 @@ class ProcessStarter:
     def __init__(
         self,
         version: HeldVersion,
-        threads: ProcessThreads,
         restarts: Restarts,
         runners: WarmRunners,
         standby: Standby,
         local_path: Callable[[str], str],
     ) -> None:
         self._version, self._key, self._assignment = version, version.key, version.assignment
-        self._processes, self._threads, self._restarts = version.processes, threads, restarts
+        self._processes, self._threads, self._restarts = version.processes, version.threads, restarts
         self._runners, self.standby, self._local_path = runners, standby, local_path
         self.spare: Spare | None = None  # what has the imports for the first process; None: nothing
         self.load_ms = 0  # of the last load, as in control.Loaded

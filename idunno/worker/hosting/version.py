@@ -9,8 +9,10 @@ from typing import Final, Literal
 from idunno.base.errors import NotReady
 from idunno.models.signature import Signature
 from idunno.scheduler.core.common.messages import Assignment
+from idunno.worker.core.cores import Cores
 from idunno.worker.core.recent_cost import RecentCost
 from idunno.worker.processes.life_cycle import ProcessTable
+from idunno.worker.processes.threads import ProcessThreads
 from idunno.worker.storage.model_files import ModelFiles
 from idunno.worker.storage.signatures import StoredSignature
 
@@ -40,9 +42,15 @@ class HeldVersion:
     """`on_step` is called with the earlier state after each `step`."""
 
     def __init__(
-        self, assignment: Assignment, processes: ProcessTable, files: ModelFiles, on_step: Callable[[State], None]
+        self,
+        assignment: Assignment,
+        processes: ProcessTable,
+        files: ModelFiles,
+        cores: Cores,
+        on_step: Callable[[State], None],
     ) -> None:
         self.key, self.processes, self.files, self._on_step = processes.key, processes, files, on_step
+        self.threads = ProcessThreads(processes, cores)
         self.state: State = "fetching"
         self.assignment = self.latest = assignment  # of the latest, only the fields that may change are read
         self.is_assigned = True  # False: the version only finishes its tasks

@@ -49,7 +49,7 @@ class OpenWork(Protocol):
         """Whether it has a batch, a web request or long work."""
         ...
 
-    async def withdraw(self, *, is_patient: bool = False) -> None:
+    async def withdraw(self, *, without_deadline: bool = False) -> None:
         """The gateway's drain."""
         ...
 
@@ -111,27 +111,27 @@ class ProcessStop:
 
     async def run(self, work: OpenWork) -> None:
         """Returns when the process has exited, or was killed."""
-        if self._is_patient():
+        if not self._has_deadline():
             await self._finish(work)
-        if not self._is_patient():
+        if self._has_deadline():
             await self._drain(work)
         if self._sandbox.commands is not None:
             await self._sandbox.commands.stop("its container was stopped")
         if not self._sandbox.pipes.exited.is_set():
             await self._signal_and_wait()
 
-    def _is_patient(self) -> bool:
-        return not self.is_ordered.is_set() and self._stops.drains_end_s == math.inf
+    def _has_deadline(self) -> bool:
+        return self.is_ordered.is_set() or self._stops.drains_end_s != math.inf
 
     async def _finish(self, work: OpenWork) -> None:
-        """Wait for all of its work, or until the stop is no longer patient."""
+        """Wait for all of its work, or until the stop gets a deadline."""
 
-        def while_patient(has_work: bool = True) -> float:
-            return math.inf if has_work and self._is_patient() else 0.0
+        def limit_s(has_work: bool = True) -> float:
+            return math.inf if has_work and not self._has_deadline() else 0.0
 
         self.phase = "finishing"
-        await self._wait(while_patient, work.withdraw(is_patient=True), self.is_ordered.wait())
-        await self._wait(lambda: while_patient(work.has_work or self._sandbox.has_commands), self.is_ordered.wait())
+        await self._wait(limit_s, work.withdraw(without_deadline=True), self.is_ordered.wait())
+        await self._wait(lambda: limit_s(work.has_work or self._sandbox.has_commands), self.is_ordered.wait())
 
     async def _drain(self, work: OpenWork) -> None:
         self.phase, stops = "draining", self._stops

@@ -215,9 +215,9 @@ async def test_only_rows_of_the_declared_route_are_sampled_tracked_and_shadowed(
 async def test_model_toml_limits_the_processes(tmp_path):
     async with served(tmp_path, toml="processes = 1"):
         runners = WarmRunners(ChildFactory(Sandboxes(str(tmp_path / "node"))), is_on=False)
-        host, starter = lone_starter(Assignment("m", 1, "web", []), runners, Cores(4, 1), tmp_path / "v1")
-        await load_and_end(host, starter)
-        assert host.threads.processes_max(0) == 1
+        version, starter = lone_starter(Assignment("m", 1, "web", []), runners, Cores(4, 1), tmp_path / "v1")
+        await load_and_end(version, starter)
+        assert version.threads.processes_max(0) == 1
 
 
 async def test_responses_that_are_read_in_groups_all_arrive_and_so_does_a_death(tmp_path, monkeypatch):

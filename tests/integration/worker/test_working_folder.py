@@ -54,10 +54,10 @@ def load(tmp_path, monkeypatch):
         (folder / "model.py").write_text(f"{head}{code}\ndef predict(batch): return batch\n")
         runners = WarmRunners(ChildFactory(Sandboxes(str(tmp_path / "node"), limits)), is_on=False)
         assignment = Assignment("m", 1, "python", [], is_writable=is_writable)
-        host, starter = lone_starter(assignment, runners, Cores(1), folder)
+        version, starter = lone_starter(assignment, runners, Cores(1), folder)
         files = [SimpleNamespace(path=path.name, size=path.stat().st_size) for path in folder.iterdir()]
         starter.choose_layout(kind("python"), files)
-        return (await load_and_end(host, starter)).signature
+        return (await load_and_end(version, starter)).signature
 
     return load
 

@@ -270,7 +270,7 @@ class ServingRunner(SimRunner):
         self.die()
 
     async def close_when_done(self) -> None:
-        await self._channels.withdraw(self._channel, is_patient=True)
+        await self._channels.withdraw(self._channel, without_deadline=True)
         await self.close()
 
     async def withdraw_if_idle(self, since_s: float) -> bool:

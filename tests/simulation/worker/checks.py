@@ -119,7 +119,7 @@ class Checks(Truth):
     def on_cut(self, process):
         is_ordered = self.is_ordered_to_stop(process) or process.end in ("order", "replaced")
         if not (is_ordered or process.must_yield_volume or self.is_short()):
-            self.fail("no economy cuts work", f"{process} has work until {process.work_ends_s:.2f}")
+            self.fail("no optional stop cuts work", f"{process} has work until {process.work_ends_s:.2f}")
 
     def on_woken(self, key):
         if not self.of(key, "serving"):

@@ -49,18 +49,18 @@ class ChannelDrains:
         is_being_checked = any(asked == number for asked, _ in self._checks.values())
         return number in self._drained or number in self._closed or is_being_checked
 
-    async def drain(self, channel: ProcessChannel, *, is_patient: bool) -> None:
+    async def drain(self, channel: ProcessChannel, *, without_deadline: bool) -> None:
         """As Listener.channel_closes."""
         self._drained.add(channel.number)
         if not self.has_gateway:
             return
         has_calls = channel.signature is not None and channel.signature.endpoints
         limit_s = CALL_DRAIN_S if has_calls else STREAM_DRAIN_S
-        timeout = asyncio.timeout(None if is_patient else DRAIN_S)
-        drain = _Drain(channel.number, asyncio.Event(), timeout, None if is_patient else limit_s)
+        timeout = asyncio.timeout(None if without_deadline else DRAIN_S)
+        drain = _Drain(channel.number, asyncio.Event(), timeout, None if without_deadline else limit_s)
         self._drains.append(drain)
         try:
-            self._put(ChannelCloses(channel.number, is_patient))
+            self._put(ChannelCloses(channel.number, without_deadline))
             async with timeout:
                 await drain.ended.wait()
         except TimeoutError:

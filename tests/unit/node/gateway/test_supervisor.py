@@ -302,8 +302,8 @@ async def test_a_patient_drain_has_no_limit_until_an_ordinary_one_follows(monkey
     async with world(monkeypatch) as w:
         channel = w.load()
         await next_kind(w, ChannelOpened)
-        patient = asyncio.create_task(w.process.channel_closes(channel, is_patient=True))
-        assert await next_kind(w, ChannelCloses) == ChannelCloses(channel.number, is_patient=True)
+        patient = asyncio.create_task(w.process.channel_closes(channel, without_deadline=True))
+        assert await next_kind(w, ChannelCloses) == ChannelCloses(channel.number, without_deadline=True)
         w.gateways.say(ChannelFree(channel.number, later=True))
         w.gateways.say(Predict(1, "m", 1, b""))
         await until(lambda: bool(w.asked))  # so it has read both

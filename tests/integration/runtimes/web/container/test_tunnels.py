@@ -328,7 +328,7 @@ def test_a_socket_outlasts_an_idle_check_and_a_patient_drain(site):
     with WebSocket(site.port, "/web/m/backlog") as client:
         assert client.file.read(1) == server.BACKLOG[:1]
         site.call(dispatcher.close_if_idle, 7)
-        site.call(lambda: dispatcher.drain_channel(7, is_patient=True))
+        site.call(lambda: dispatcher.drain_channel(7, without_deadline=True))
         assert tunnels_of(7).receivers
         assert tunnels_of(7)._drain is None
         site.call(dispatcher.drain_channel, 7)

@@ -24,9 +24,9 @@ class Gateway:
     def channel_reopened(self, channel):
         self.calls.append("opened")
 
-    async def channel_closes(self, channel, *, is_patient=False):
-        self.calls.append("patient" if is_patient else "drain")
-        if is_patient:
+    async def channel_closes(self, channel, *, without_deadline=False):
+        self.calls.append("no deadline" if without_deadline else "drain")
+        if without_deadline:
             await self.is_drained.wait()
 
     async def close_if_idle(self, channel):
@@ -52,7 +52,7 @@ async def at_rest(site):
 
 async def begin_patiently(site):
     closing = asyncio.create_task(site.runner.close_when_done())
-    await until(lambda: site.gateway.calls == ["patient"])
+    await until(lambda: site.gateway.calls == ["no deadline"])
     return closing
 
 
@@ -68,7 +68,7 @@ async def test_a_patient_stop_waits_for_the_gateway_and_then_for_the_process(tmp
         await site.post("/open")
         await until(lambda: site.runner.has_long_work)
         await closing
-        assert (request.status, site.gateway.calls) == (200, ["patient"])
+        assert (request.status, site.gateway.calls) == (200, ["no deadline"])
         assert site.runner.has_ended_cleanly
         assert not site.channels.stops.kills
 
@@ -86,7 +86,7 @@ async def test_an_order_ends_the_patience(tmp_path, order, is_drained):
             site.channels.stops.cap(drain_s=5, wait_s=5, remedy="")
         await (site.runner.close() if order == "close" else closing)
         await closing
-        assert site.gateway.calls == ["patient", "drain"]
+        assert site.gateway.calls == ["no deadline", "drain"]
         assert site.runner.has_ended_cleanly
 
 
