@@ -62,6 +62,7 @@ from idunno.gateway.reader_process import ReaderProcess
 from idunno.gateway.server import HttpServer
 from idunno.ipc.packets import Packets
 from idunno.ipc.parent import die_with
+from idunno.plugins.protocols import registry
 from idunno.plugins.protocols.registry import GRPC
 
 log = logging.getLogger("idunno.gateway")
@@ -302,6 +303,8 @@ async def _run(control: int) -> None:
 def main() -> None:
     parent, control = map(int, sys.argv[1:3])
     die_with(parent)
+    for name in registry.ALWAYS_ON:  # now, so that they are frozen too, and no request waits for them
+        registry.load(name)
     os.write(1, b"\n")  # tells the node that the imports are done
     os.dup2(2, 1)  # it reads no more of that pipe
     raise_limit()

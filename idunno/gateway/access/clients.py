@@ -45,7 +45,7 @@ async def no_node(who: messages.Connect, timeout_s: float) -> Connection:
 class UserClients:
     def __init__(self, access: Access, connect: Connect, connections_max: int = CONNECTIONS_MAX) -> None:
         self.access, self._connections_max = access, connections_max
-        self._connect, self._tasks, self._connections = connect, Tasks(), 0
+        self._connect, self.tasks, self._connections = connect, Tasks(), 0
 
     def action(self, work: Callable[..., Coroutine[Any, Any, None]]) -> Action:
         """Wrap a coroutine as a route's action. What `work` raises becomes the response."""
@@ -60,7 +60,7 @@ class UserClients:
                 request.refuse(InternalError("internal error in idunno: see the node's log"))
 
         def begin(request: Request, **names: str) -> None:
-            self._tasks.begin(run(request, names), "request")
+            self.tasks.begin(run(request, names), "request")
 
         return begin
 

@@ -7,9 +7,6 @@ import msgspec
 
 from idunno.wire.calls import Empty, Method, Role
 
-DEALT_BYTES_MAX: Final = 256 * 1024
-"""Of the JSON of a connection test, so that its items fit into one header."""
-
 
 class Items(msgspec.Struct, frozen=True):
     items: list[bytes]

@@ -1,11 +1,10 @@
-# Compressed request and response bodies.
+# Compressed request bodies.
 #
 # Rule 1: this runs in threads, and decompresses no more than the body limit: a megabyte of gzip can
 #         hold a gigabyte.
 from __future__ import annotations
 
 import asyncio
-import re
 import zlib
 from typing import Final
 
@@ -14,13 +13,10 @@ from idunno.gateway.http import config
 from idunno.gateway.http.errors import UnsupportedEncoding
 from idunno.gateway.http.request import Handler, Request
 
-COMPRESSED_BYTES_MIN: Final = 1400
-"""Smaller responses are one packet anyway."""
 MEMBERS_MAX: Final = 100
 """The limit on concatenated gzip files. Each costs a copy of the rest."""
 WINDOWS: Final = {b"gzip": (31,), b"x-gzip": (31,), b"deflate": (15, -15)}
 """zlib's `wbits` for each encoding. Some clients send deflate without the zlib header."""
-_weighted: Final = re.compile(rb"([\w*-]+)\s*(?:;\s*q=([01](?:\.\d*)?))?").findall
 
 
 def decompressing(handler: Handler, encoding: bytes) -> Handler:
@@ -78,33 +74,3 @@ def _members(body: bytes, window: int) -> bytes | None:
         if not decompressor.eof:
             return None
     return None
-
-
-def respond(request: Request, body: bytes, kind: bytes, headers: bytes = b"") -> None:
-    """Respond with a body that is compressed if the client accepts that."""
-    if len(body) < COMPRESSED_BYTES_MIN or b"accept-encoding" not in request.headers:
-        return request.respond(body, kind=kind, headers=headers)
-    encoding = _preferred(request.headers[b"accept-encoding"])
-    if encoding is None:
-        return request.respond(body, kind=kind, headers=headers)
-    work = asyncio.get_running_loop().run_in_executor(None, compress, body, encoding)
-    headers += b"content-encoding: %b\r\nvary: accept-encoding\r\n" % encoding
-
-    def done(found: asyncio.Future[bytes]) -> None:
-        if not found.cancelled() and not request.is_over:
-            request.respond(found.result(), kind=kind, headers=headers)
-
-    work.add_done_callback(done)
-    return None
-
-
-def _preferred(accepted: bytes) -> bytes | None:
-    """The encoding that Accept-Encoding ranks highest. None: no compression."""
-    weights = {name.removeprefix(b"x-"): float(weight or 1) for name, weight in _weighted(accepted.lower())}
-    best = max((b"gzip", b"deflate", b"identity"), key=lambda name: weights.get(name, 0.0))
-    return best if weights.get(best) and best != b"identity" else None
-
-
-def compress(body: bytes, encoding: bytes) -> bytes:
-    compressor = zlib.compressobj(1, wbits=WINDOWS[encoding][0])
-    return compressor.compress(body) + compressor.flush()

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from idunno.plugins.protocols.interface.cluster import aliases, stop_node
+from idunno.plugins.protocols.interface.cluster import DEFAULT, ECHO, stop_node
 from idunno.plugins.protocols.interface.data import Body, IdunnoError, InvalidArgument, NotReady, Outputs
 from idunno.plugins.protocols.interface.serving import (
     FOR_PREDICT,
@@ -80,7 +80,7 @@ def _predict(request: Request, gateway: Gateway) -> None:
 
 
 def _default_endpoint(gateway: Gateway, request: Request) -> ModelEndpoint:
-    rights, names = request.rights, (aliases.DEFAULT, aliases.ECHO)
+    rights, names = request.rights, (DEFAULT, ECHO)
     if not rights.visible(names):
         raise rights.refusal()
     gateway.check_alias(*names)

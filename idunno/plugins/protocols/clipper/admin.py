@@ -22,7 +22,14 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from idunno.plugins.protocols.interface.cluster import Application, Stage, Variant, aliases, check_label, roll_back
+from idunno.plugins.protocols.interface.cluster import (
+    CLIPPER_MODEL,
+    Application,
+    Stage,
+    Variant,
+    check_label,
+    roll_back,
+)
 from idunno.plugins.protocols.interface.data import (
     Conflict,
     DecodeError,
@@ -42,7 +49,7 @@ if TYPE_CHECKING:
 DEFAULT, LINK = "clipper-default", "clipper-link"
 # The labels of a version. It is registered once it has CONTAINER. NUMBER is idunno's version, and
 # UPLOADED marks one that a ContainerManager uploaded.
-MODEL, VERSION, CONTAINER, LABELS = aliases.CLIPPER_MODEL, "clipper-version", "clipper-container", "clipper-labels"
+MODEL, VERSION, CONTAINER, LABELS = CLIPPER_MODEL, "clipper-version", "clipper-container", "clipper-labels"
 CURRENT, NUMBER, UPLOADED = "clipper-current", "clipper-number", "clipper-uploaded"
 
 INPUT_TYPES: Final = {

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from idunno.plugins.protocols.interface import data
-from idunno.plugins.protocols.interface.cluster import ENDPOINT, Application, ModelInfo, Stage, Variant, aliases
+from idunno.plugins.protocols.interface.cluster import ENDPOINT, SERVICE, Application, ModelInfo, Stage, Variant
 from idunno.plugins.protocols.interface.data import (
     VERSION,
     Body,
@@ -301,9 +301,7 @@ class _Manager:
         if runtime is None:
             raise InvalidArgument(f"Can't find ModelRuntime with id={wanted}")
         stage = Stage([Variant(runtime["modelName"], int(runtime["modelVersion"].removeprefix("0.0.")))])
-        return self._service(
-            (await self._put("service", aliases.SERVICE + self._get("serviceName", str), [stage])).name
-        )
+        return self._service((await self._put("service", SERVICE + self._get("serviceName", str), [stage])).name)
 
     async def weighted_services(self) -> Any:
         return list(map(_weighted, self._of_kind("weighted").values()))
@@ -373,9 +371,7 @@ class _Manager:
         if path not in self._models:
             return self._stage_of(service)[1]
         named = (
-            self._applications.get(aliases.SERVICE + service)
-            or self._applications.get(service)
-            or self._models.get(service)
+            self._applications.get(SERVICE + service) or self._applications.get(service) or self._models.get(service)
         )
         if named is not None and named.owner != self._models[path].owner:
             raise Conflict(f"{service} and {path} have different owners: write only the one that {link} means")
@@ -385,9 +381,9 @@ class _Manager:
         """The stage of the service, weighted service or model with this name or id."""
         services = self._of_kind("service") | self._of_kind("weighted")
         names = (*services, *self._models)
-        if aliases.SERVICE + key in services and not _with_id(key, names):
-            self._check_alias(aliases.SERVICE + key, key)
-            key = aliases.SERVICE + key
+        if SERVICE + key in services and not _with_id(key, names):
+            self._check_alias(SERVICE + key, key)
+            key = SERVICE + key
         try:
             name = _named(key, names, "service")
         except NotFound as error:
@@ -411,7 +407,7 @@ class _Manager:
         info = self._models[_named(variant.model, self._models, "model")]
         return {
             "serviceId": id_of(name),
-            "serviceName": name.removeprefix(aliases.SERVICE) if found is not None else name,
+            "serviceName": name.removeprefix(SERVICE) if found is not None else name,
             "modelRuntime": _runtime(info, variant.version or info.version),
             "status": info.state,
             "statusText": found.reason if found is not None else info.reason,
@@ -496,14 +492,10 @@ def _pipeline(application: Application) -> dict[str, Any]:
     return {
         "pipelineId": id_of(application.name),
         "name": application.name,
-        "chain": [part.removeprefix(aliases.SERVICE) for part in _parts(application)],
+        "chain": [part.removeprefix(SERVICE) for part in _parts(application)],
         "transportType": application.labels.get(TRANSPORT, "http"),
         "stages": [
-            {
-                "serviceId": id_of(name),
-                "serviceName": name.removeprefix(aliases.SERVICE),
-                "servePath": f"/{path or 'serve'}",
-            }
+            {"serviceId": id_of(name), "serviceName": name.removeprefix(SERVICE), "servePath": f"/{path or 'serve'}"}
             for name, _, path in links
         ],
     }

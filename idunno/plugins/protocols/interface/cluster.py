@@ -8,10 +8,11 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
-from idunno.base import aliases
+from idunno.base.aliases import CLIPPER_MODEL, DEFAULT, ECHO, ONNX, SERVICE
 from idunno.base.errors import IdunnoError
 from idunno.base.ids import ENDPOINT, check_file_name, check_label
-from idunno.gateway.control.node_api import DEAL_ITEMS, DEALT_BYTES_MAX, STOP_NODE, Dealt, Items
+from idunno.gateway.control.node_api import DEAL_ITEMS, STOP_NODE, Dealt, Items
+from idunno.gateway.http.downloads import PIECE_BYTES, Send, sending
 from idunno.plugins.protocols.interface.serving import Request, set_note
 from idunno.scheduler.api.applications import STORED_MODEL, Application, ByVersion, Removal, Stage, StoredModel, Variant
 from idunno.scheduler.api.calls import FileVersion, ModelInfo
@@ -23,9 +24,10 @@ if TYPE_CHECKING:
 __all__ = [  # noqa: RUF022
     # The client, only for annotations, and its types.
     "Cluster", "Application", "Stage", "Variant", "ModelInfo", "StoredModel", "FileVersion",
-    # Names. A protocol that lets one name stand for another must list that in `aliases`.
-    "aliases", "ENDPOINT", "check_file_name", "check_label",
-    "DEALT_BYTES_MAX",
+    # Names. A protocol that lets one name stand for another must list that in base/aliases.py.
+    "CLIPPER_MODEL", "DEFAULT", "ECHO", "ONNX", "SERVICE", "ENDPOINT", "check_file_name", "check_label",
+    # A response of any size, at its client's pace.
+    "sending", "Send", "PIECE_BYTES",
 ]  # fmt: skip
 
 NODE_S: Final = 5.0

@@ -14,7 +14,7 @@ from idunno.base.errors import (
     NotReady,
     PermissionDenied,
     TooLarge,
-)  # fmt: skip
+)
 from idunno.base.text import join_notes
 from idunno.base.version import VERSION
 from idunno.gateway.inference.core.packing import ITEM_BYTES, STRUCT_CODES, typed_json_kind
@@ -27,7 +27,7 @@ from idunno.gateway.inference.core.request import (
     PackedRows,
     Tensor,
     parts_of,
-)  # fmt: skip
+)
 from idunno.models import invocations, openai, request_fields
 from idunno.models.openai import ApiError
 from idunno.models.parameters import CONTRIBUTION_OUTPUTS
@@ -42,7 +42,7 @@ from idunno.models.signature import (
     declares_tensors,
     row_size,
     takes_raw,
-)  # fmt: skip
+)
 from idunno.models.timeouts import how_to_raise
 
 __all__ = [  # noqa: RUF022

@@ -13,11 +13,10 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from idunno.base.errors import IdunnoError, ModelFailed
-from idunno.base.tasks import Tasks
 from idunno.gateway.access.clients import UserClients, folder_of
 from idunno.gateway.applications.core.runs import ApplicationResponse
 from idunno.gateway.applications.core.typed_outputs import plain_rows
-from idunno.gateway.http import downloads, encodings, forms
+from idunno.gateway.http import forms
 from idunno.gateway.http.errors import MethodNotAllowed, NoRoute, Unsupported
 from idunno.gateway.http.request import JSON, REASONS, TEXT, Request, error_headers
 from idunno.gateway.http.request import refusal as usual_refusal
@@ -35,7 +34,7 @@ from idunno.gateway.protocols.common.predictions import (
     check_ready,
     check_serves,
     wait_for_signature,
-)  # fmt: skip
+)
 from idunno.gateway.protocols.openai import errors as openai_errors
 from idunno.gateway.protocols.openai.routes import BOM, ApiCall, ChatCall, model_in, resolve
 from idunno.ipc.calls import Ending, Opening
@@ -51,7 +50,7 @@ __all__ = [  # noqa: RUF022
     # Routes, and who may call them.
     "HttpRoute", "Action", "liveness", "Role", "FOR_CALLERS", "FOR_FEEDBACK", "FOR_METRICS", "FOR_PREDICT",
     # Requests and responses. JSON and TEXT are content types.
-    "Request", "forms", "folder_of", "JSON", "TEXT", "REASONS", "set_note", "downloads", "encodings",
+    "Request", "forms", "folder_of", "JSON", "TEXT", "REASONS", "set_note",
     # Refusals.
     "MethodNotAllowed", "NoRoute", "Unsupported", "error_headers", "usual_refusal", "openai_errors",
     # Predictions: subclass HttpPrediction, implement `write`, and call `submit`.
@@ -93,7 +92,7 @@ class Gateway:
     def __init__(self, service: InferenceService, clients: UserClients, read_large: ReadLarge, model: str) -> None:
         self.service = service  # only to be passed on, to a prediction and to the functions that read its body
         self.bound_model = model  # the one that the address names, as in mlflow:NAME; or ""
-        self.clock, self.tasks = service.clock, Tasks()
+        self.clock, self.tasks = service.clock, clients.tasks
         self.read_large = read_large
         # What is deployed, by name. Both stay up to date.
         self.models, self.applications = service.backend.routes, service.applications.plans

@@ -9,9 +9,18 @@ from pathlib import PurePosixPath
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
-from idunno.plugins.protocols.interface.cluster import FileVersion, StoredModel, check_file_name, only_file, read_file
+from idunno.plugins.protocols.interface.cluster import (
+    PIECE_BYTES,
+    FileVersion,
+    Send,
+    StoredModel,
+    check_file_name,
+    only_file,
+    read_file,
+    sending,
+)
 from idunno.plugins.protocols.interface.data import InvalidArgument, NotFound
-from idunno.plugins.protocols.interface.serving import Request, downloads
+from idunno.plugins.protocols.interface.serving import Request
 
 if TYPE_CHECKING:
     from idunno.plugins.protocols.interface.cluster import Cluster
@@ -38,7 +47,7 @@ async def download(request: Request, cluster: Cluster, stored: StoredModel) -> N
         )
     name = quote(download_name(stored), safe="").encode()
     # `curl -J` reads only the first form, and browsers prefer the second.
-    with downloads.sending(
+    with sending(
         request, b"content-disposition: attachment; filename=%b; filename*=UTF-8''%b\r\n" % (name, name)
     ) as send:
         if request.method == b"HEAD":
@@ -49,17 +58,15 @@ async def download(request: Request, cluster: Cluster, stored: StoredModel) -> N
             await _send_archive(cluster, stored.files, send)
 
 
-async def _send_file(
-    cluster: Cluster, file: FileVersion, send: downloads.Send, convert: Callable[[memoryview], bytes]
-) -> None:
+async def _send_file(cluster: Cluster, file: FileVersion, send: Send, convert: Callable[[memoryview], bytes]) -> None:
     async def take(view: memoryview) -> None:
-        for at in range(0, len(view), downloads.PIECE_BYTES):
-            await send(convert(view[at : at + downloads.PIECE_BYTES]))
+        for at in range(0, len(view), PIECE_BYTES):
+            await send(convert(view[at : at + PIECE_BYTES]))
 
     await read_file(cluster, file, take)
 
 
-async def _send_archive(cluster: Cluster, files: list[FileVersion], send: downloads.Send) -> None:
+async def _send_archive(cluster: Cluster, files: list[FileVersion], send: Send) -> None:
     archive = _Archive()
     with zipfile.ZipFile(archive, "w") as members:
         for file in files:

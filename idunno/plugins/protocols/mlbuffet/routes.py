@@ -14,8 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from idunno.plugins.protocols.interface.cluster import (
-    DEALT_BYTES_MAX,
-    aliases,
+    ONNX,
     check_label,
     deal,
     describe,
@@ -78,6 +77,8 @@ GET    /api/test, /metrics
 """
 EXTENSIONS: Final = [".onnx", ".pb"]
 ROUTE_WAIT_S: Final = 2.0
+DEALT_BYTES_MAX: Final = 256 * 1024
+"""Of the JSON of a connection test, so that its items fit into one header."""
 UNSCALED_PIXELS: Final = b"[image]\nscale = 1\n"
 JSON_BYTES_MAX: Final = 16 * 1024 * 1024
 """All other requests wait while it is read."""
@@ -169,7 +170,7 @@ class Inferrer:
         self._gateway.respond_metrics(request, [*own, load])
 
     def predict(self, request: Request, name: str) -> None:
-        if not request.rights.visible((name, name.removesuffix(aliases.ONNX))):
+        if not request.rights.visible((name, name.removesuffix(ONNX))):
             raise request.rights.refusal()
         endpoint = self._gateway.resolve(self._found(name, applications=True))
         if endpoint.route.signature_pending:
@@ -239,7 +240,7 @@ class Inferrer:
     async def _deploy(self, cluster: Cluster, model: str, name: str, content: bytes) -> None:
         """`name`: of the file."""
         check_label("model", model)
-        files, is_onnx = {name: content}, name.lower().endswith(aliases.ONNX)
+        files, is_onnx = {name: content}, name.lower().endswith(ONNX)
         shape = await asyncio.to_thread(onnx_input_shape, content) if is_onnx else []
         if len(shape) == 4 and ({shape[1], shape[3]} & {1, 3} or not any(shape[1:])):
             files[f"{PurePosixPath(name).stem}.toml"] = UNSCALED_PIXELS
@@ -273,8 +274,8 @@ class Inferrer:
 
     def _found(self, name: str, *, applications: bool = False) -> str:
         """iris.onnx may have been deployed as iris. Raises NotFound, Conflict."""
-        self._gateway.check_alias(name, name.removesuffix(aliases.ONNX))
-        for one in (name, name.removesuffix(aliases.ONNX)):
+        self._gateway.check_alias(name, name.removesuffix(ONNX))
+        for one in (name, name.removesuffix(ONNX)):
             if one in self._gateway.models or (applications and one in self._gateway.applications):
                 return one
         raise self._missing(name)

@@ -40,10 +40,10 @@ from idunno.plugins.protocols.interface.serving import (
     Unsupported,
     attach_offered,
     check_serves,
-    encodings,
     liveness,
     wait_for_signature,
 )
+from idunno.plugins.protocols.oip import compression
 from idunno.plugins.protocols.oip.applications import as_tensors, endpoint_of
 from idunno.plugins.protocols.oip.core import large_requests
 from idunno.plugins.protocols.oip.core import requests as oip
@@ -261,7 +261,7 @@ class TensorPrediction(HttpPrediction):
         except IdunnoError:  # `write` reports it
             return []
         may_compress = b"accept-encoding" in self.request.headers
-        return [] if may_compress and max(map(len, bodies), default=0) >= encodings.COMPRESSED_BYTES_MIN else bodies
+        return [] if may_compress and max(map(len, bodies), default=0) >= compression.COMPRESSED_BYTES_MIN else bodies
 
     def _writer(self, version: int) -> Writer:
         """Raises NotFound."""
@@ -276,11 +276,11 @@ class TensorPrediction(HttpPrediction):
         """Raises IdunnoError."""
         body, json_size = writer.write(self._parsed, outputs, self.stated_version)
         if json_size is None:
-            if len(body) < encodings.COMPRESSED_BYTES_MIN:
+            if len(body) < compression.COMPRESSED_BYTES_MIN:
                 return self.request.respond(body)
-            return encodings.respond(self.request, body, JSON)
+            return compression.respond(self.request, body, JSON)
         header = b"%b: %d\r\n" % (_JSON_SIZE, json_size)
-        return encodings.respond(self.request, body, b"application/octet-stream", header)
+        return compression.respond(self.request, body, b"application/octet-stream", header)
 
 
 def _version_number(route: ModelRoute, version: str) -> int:

@@ -7,7 +7,7 @@ import pytest
 
 from idunno.base.errors import DecodeError, TooLarge
 from idunno.gateway.http import config
-from idunno.gateway.http.encodings import _preferred, decompress
+from idunno.gateway.http.encodings import decompress
 
 FIRST, SECOND = gzip.compress(b"1,2\n"), gzip.compress(b"3,4\n")
 
@@ -20,18 +20,3 @@ def test_no_row_of_joined_gzip_files_is_lost(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(config, "BODY_BYTES_MAX", 7)
     with pytest.raises(TooLarge):
         decompress(FIRST + SECOND, b"gzip")
-
-
-@pytest.mark.parametrize(
-    ("accepted", "chosen"),
-    [
-        (b"deflate, gzip, br", b"gzip"),
-        (b"gzip;q=0", None),
-        (b"GZIP ; q=0.000, deflate", b"deflate"),
-        (b"gzip;q=0.5, deflate;q=0.8", b"deflate"),
-        (b"gzip;q=0.5, identity", None),
-        (b"br", None),
-    ],
-)
-def test_the_weights_of_accepted_encodings_count(accepted: bytes, chosen: bytes | None) -> None:
-    assert _preferred(accepted) == chosen

@@ -2,6 +2,8 @@
 from __future__ import annotations
 
 import json
+import subprocess
+import sys
 from collections.abc import Iterator
 
 import pytest
@@ -13,7 +15,7 @@ from idunno.gateway.http.router import HttpRoute
 from idunno.gateway.server import HttpServer
 from idunno.node.directory.config import http_addresses
 from idunno.plugins.protocols.interface.serving import Gateway, Protocol
-from idunno.plugins.protocols.registry import PROTOCOLS
+from idunno.plugins.protocols.registry import ALWAYS_ON, PROTOCOLS
 from idunno.wire.calls import Role
 from tests.support.fake_models import FakePredictions
 from tests.unit.gateway.transport import Client
@@ -65,3 +67,18 @@ def test_only_known_systems_can_be_named() -> None:
     assert http_addresses("127.0.0.1:80, lunar@127.0.0.1:81+")[1][:4] == ("127.0.0.1", 81, True, "lunar")
     with pytest.raises(InvalidArgument, match=r"unknown protocol 'solar'; supported: .*lunar"):
         http_addresses("solar@127.0.0.1:81")
+
+
+@pytest.mark.parametrize("name", ALWAYS_ON)
+def test_one_that_is_always_on_takes_no_address_for_itself(name: str) -> None:
+    with pytest.raises(InvalidArgument):
+        http_addresses(f"{name}@127.0.0.1:81")
+
+
+@pytest.mark.slow
+def test_no_protocol_loads_the_client_or_numpy_before_a_request_needs_it() -> None:
+    code = (
+        "import sys; from idunno.plugins.protocols.registry import ALWAYS_ON, PROTOCOLS, load;"
+        "list(map(load, (*ALWAYS_ON, *PROTOCOLS))); print(*{'idunno.client', 'numpy', 'h2'} & set(sys.modules))"
+    )
+    assert subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout == "\n"
