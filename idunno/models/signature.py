@@ -163,7 +163,7 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     stated_version: str = ""  # the version according to the model's file, such as "1.0"
     mlflow_version: str = ""  # of the MLflow that runs the model and answers /invocations
     merged: bool | None = None  # whether different requests may share a call; None: stored by a release without it
-    whole: bool = False  # a request is one call, and so is a job; earlier releases split that if `batched`
+    whole: bool = False  # a request is one call, and so is a job
     missing_apart: bool = False  # rows are batched, but each row with a missing value runs alone
     timeout_s: float = 0.0  # for one call, from model.toml; 0: the default
     load_timeout_s: float = 0.0  # for loading, from model.toml; 0: the default

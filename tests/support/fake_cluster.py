@@ -17,15 +17,24 @@ from idunno.client.connection.locate import Endpoint, Place, SocketEndpoint
 from idunno.client.connection.session import Dial, Link
 from idunno.coordinator import api as coordinator
 from idunno.features.accuracy import api as accuracy
+from idunno.features.config.api import GET_CONFIG, StoredConfig
 from idunno.features.dashboard import api as dashboard
+from idunno.features.domain.api import HOSTS, Hosts
 from idunno.features.drift import api as quality
+from idunno.features.execution.api import MODEL_PARTS, ModelParts
 from idunno.features.footprints.api import FOOTPRINTS, Footprints
+from idunno.features.locations.api import LOCATIONS, LocationList
+from idunno.features.network.api import CHECK_PORTS, PortRefusals
+from idunno.features.owners import api as owners
+from idunno.features.schedules.api import SCHEDULES, ScheduleList
 from idunno.features.streams import api as streams
 from idunno.features.training import api as training
+from idunno.features.volumes import api as volumes
 from idunno.grep import messages as grep
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api import applications, canary
 from idunno.scheduler.api import calls as scheduler
+from idunno.scheduler.api.containers import CHECK_IMAGE_ROOM
 from idunno.scheduler.api.processes import PROCESS_ENDS, ProcessEnds
 from idunno.sdfs.core import api as sdfs
 from idunno.wire.calls import Actor, Call, Empty, Method, Peer, Role, pack
@@ -444,6 +453,20 @@ HANDLERS: list[tuple[Method[Any, Any], Callable[[World, Any], Any]]] = [
     (scheduler.UNDEPLOY, lambda world, call: Empty()),
     (scheduler.ROLLBACK, _rollback),
     (scheduler.VERSIONS, _model_versions),
+    (applications.CHECK_UNDEPLOY, lambda world, call: Empty()),
+    (applications.GET_PIPELINE, lambda world, call: applications.FoundPipeline(None)),
+    (CHECK_IMAGE_ROOM, lambda world, call: Empty()),
+    (CHECK_PORTS, lambda world, call: PortRefusals()),
+    (GET_CONFIG, lambda world, call: StoredConfig()),
+    (HOSTS, lambda world, call: Hosts()),
+    (LOCATIONS, lambda world, call: LocationList([])),
+    (SCHEDULES, lambda world, call: ScheduleList([])),
+    (MODEL_PARTS, lambda world, call: ModelParts()),
+    (coordinator.OWNED, lambda world, call: coordinator.Owned()),
+    (owners.DEPARTURE, lambda world, call: owners.Departure()),
+    (owners.OWNERS, lambda world, call: owners.OwnerPage([])),
+    (volumes.VOLUMES, lambda world, call: volumes.VolumeList([])),
+    (volumes.PATH_CHANGE, lambda world, call: volumes.PathChange()),
     (FOOTPRINTS, lambda world, call: Footprints()),
     (PROCESS_ENDS, lambda world, call: ProcessEnds()),
     (scheduler.BATCH_SIZE, lambda world, call: model(call.request.model)),

@@ -81,8 +81,6 @@ def _resources(member: Member) -> dict[str, object]:
 
 
 def _show_gpus(members: Sequence[Member]) -> None:
-    from idunno.coordinator.api import GpuInfo
-
     cells = [
         [
             member.name,
@@ -95,10 +93,7 @@ def _show_gpus(members: Sequence[Member]) -> None:
             _holders(gpu) or None,
         ]
         for member in members
-        # A connected node before 0.7.0 reports only `devices`.
-        for number, gpu in enumerate(
-            member.gpus or [GpuInfo(one.id, one.name, one.memory_bytes) for one in member.devices]
-        )
+        for number, gpu in enumerate(member.gpus)
     ]
     if cells:
         click.echo()

@@ -357,7 +357,7 @@ def _execution(found: ModelSignature, report: ModelParts | None) -> Iterator[str
             how += f" in {part.compiled_calls / part.calls:.0%} of calls{part.why_not and f'; others: {part.why_not}'}"
         yield f"  {part.cpu_s / total_s:4.0%} of CPU time  {part.name}{how and f': {how}'}"
     if report and not report.is_complete and (parts or found.execution):
-        yield "  some statistics are missing: a node is slow, down or not upgraded; see `idunno members`"
+        yield "  some statistics are missing: a node is slow or down; see `idunno members`"
 
 
 def _about_columns(found: ModelSignature) -> Iterator[str]:

@@ -14,7 +14,6 @@ if TYPE_CHECKING:
     from idunno.models.hosted.config import ModelConfig
     from idunno.scheduler.api.calls import ModelInfo
 
-_predates_host_names: Final = re.compile(r"0\.[0-5]\.").match
 _is_loopback: Final = re.compile(r"https?://(127\.|\[::1\])").match
 _FOR_CALLS: Final = "for API calls, not for a browser"
 """Below /web/, all apps share an origin, so a browser isolates a page, which then cannot post."""
@@ -205,7 +204,6 @@ def _assigned_url(host: str, origin: str) -> str:
 def _local_urls(members: Sequence[Member], model: str) -> list[str]:
     if "" in model.split("."):  # no host name has an empty label
         return []
-    current = [member for member in members if not _predates_host_names(member.version)]
-    origins = [urlsplit(url) for member in current for url in member.urls.get("", ())]
+    origins = [urlsplit(url) for member in members for url in member.urls.get("", ())]
     local = [origin for origin in origins if origin.scheme == "http" and origin.hostname in ("127.0.0.1", "::1")]
     return [f"http://{model.lower()}.localhost:{origin.port}/" for origin in local]

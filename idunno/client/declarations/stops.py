@@ -30,7 +30,7 @@ def stays_stopped(entry: ModelEntry, is_stopped: bool) -> bool:
 async def stop_steps(
     cluster: Client, name: str, entry: ModelEntry, changes: Sequence[Step], *, is_stopped: bool
 ) -> StopSteps:
-    """`changes`: the model's own steps. Raises Conflict, Incompatible."""
+    """`changes`: the model's own steps. Raises Conflict."""
     deploys = any(step.is_deploy for step in changes)
     changes_versions = deploys or any(step.is_rollback for step in changes)
     if changes_versions and stays_stopped(entry, is_stopped):

@@ -46,7 +46,7 @@ class Checked(NamedTuple):
 
 
 async def check_request(client: Base, request: DeployRequest) -> Checked:
-    """Raises InvalidArgument, Incompatible, NotFound, Conflict, PermissionDenied, OSError."""
+    """Raises InvalidArgument, NotFound, Conflict, PermissionDenied, OSError."""
     rule = await checked_rule(client, request.model, request.rollout.rule)
     config = joined(await config_for_deploy(client, request.model), request.inherited)
     if config.sleep_after:

@@ -59,7 +59,7 @@ async def pin(client: Base, plan: Plan, *, trust: bool | str | Sequence[str]) ->
     ]
     if not stored.needs.container:
         files += _fetched_files(plan.model, stored)
-    pinned = PinnedModel(stored.runtime or plan.signature.kind, tuple(files))
+    pinned = PinnedModel(stored.runtime, tuple(files))
     if pinned.kind == upstream.KIND:
         raise InvalidArgument(f"{plan.model} stands for servers that only the cluster may call: omit local=True")
     if stored.needs.container:

@@ -59,7 +59,7 @@ async def was_warmed(client: Base, model: str) -> bool:
 
 
 async def check_can_fetch(client: Base, options: ProjectOptions, *, is_unattended: bool) -> None:
-    """Raises InvalidArgument, PermissionDenied, Incompatible, OSError."""
+    """Raises InvalidArgument, PermissionDenied, OSError."""
     if is_unattended or not client._may_build:
         raise PermissionDenied("a node starts no project with a network: run `idunno deploy` on your own machine")
     checked_requests(options)

@@ -43,7 +43,7 @@ def is_remote(path: object) -> bool:
 
 
 async def resolve(client: Base, path: str | os.PathLike[str] | Resolved) -> Resolved:
-    """Look up an alias. Raises InvalidArgument, Incompatible, and as `mlflow.resolve` does."""
+    """Look up an alias. Raises InvalidArgument, and as `mlflow.resolve` does."""
     if isinstance(path, Resolved):
         return path
     if not isinstance(path, str):

@@ -9,8 +9,6 @@ import msgspec
 from idunno.models.findings import Refusal
 from idunno.models.images.paths import layer_path
 
-FETCHED_SINCE: Final = 9
-"""The state machine version from which every worker unpacks them."""
 FETCHED_FOLDER: Final = ".idunno-fetched/"
 INDEX_PATH: Final = f"{FETCHED_FOLDER}index.json"
 FETCHED_BYTES_MAX: Final = 30 * 10**9

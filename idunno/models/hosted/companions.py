@@ -11,7 +11,7 @@ import stat
 from typing import Final
 
 _MARK: Final = "{,.*}"
-"""After the path of such a database. The comma keeps clients of 0.6.0 from advising that path."""
+"""After the path of such a database."""
 _JOURNAL: Final = ".wal"
 _CHROMA: Final = "chroma.sqlite3"
 _HEADER_BYTES: Final = 16

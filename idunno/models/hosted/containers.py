@@ -29,12 +29,12 @@ class Container(msgspec.Struct, frozen=True, omit_defaults=True):
     # These two are for the client of the next deploy.
     flags: tuple[tuple[str, str], ...] = ()  # its options with their values; a private build argument has only its name
     fingerprint: str = ""  # of the image's sources, or its id in the engine
-    # These are from its service in Compose. A worker of release 0.6.0 ignores them.
+    # These are from its service in Compose.
     stop_grace_s: int = 0  # it only raises the stop timeout
     stop_signal: str = ""  # a name or number, which replaces STOPSIGNAL
     has_init: bool = False
     shm_bytes: int = 0  # only for a warning: /dev/shm follows the memory limit
-    path_words: tuple[str, ...] = ()  # as in Signature, from the sources of its build; release 0.7.0 ignores them
+    path_words: tuple[str, ...] = ()  # as in Signature, from the sources of its build
     python: str = ""  # that of a written Dockerfile, which the next build keeps; release 0.7.0 records none
 
 

@@ -10,8 +10,6 @@ from typing import Final, NamedTuple
 
 from idunno.base.errors import Conflict
 
-REPLICATION_SINCE: Final = 9
-
 FREE: Final = ""
 """Of models, of apps that promise to work with replicas, and of all versions before 0.6.0."""
 SINGLE: Final = "single"

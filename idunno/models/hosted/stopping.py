@@ -6,8 +6,6 @@ from typing import Final
 
 from idunno.base.errors import ModelStopped
 
-STOP_SINCE: Final = 11
-"""The state machine version that brought `idunno stop`."""
 WORK_S: Final = 60.0
 """For open requests and background work, before the signal."""
 STOP_TIMEOUT_S: Final = 30

@@ -8,8 +8,6 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 
-VARIABLES_SINCE: Final = 8
-"""The state machine version from which every worker sets them."""
 VARIABLES_MAX: Final = 200
 BYTES_MAX: Final = 32 * 1024
 """Of one secret, one .env file, or a version's plain variables. A certificate chain fits."""

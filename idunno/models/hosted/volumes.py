@@ -11,8 +11,6 @@ from typing import Final
 from idunno.base.errors import Conflict, InvalidArgument
 from idunno.models.hosted.replication import WorkerCounts
 
-VOLUMES_SINCE: Final = 9
-"""The state machine version that brought them."""
 HISTORY_SINCE: Final = 10
 """The one that brought more copies, their marks, and restores on a living holder."""
 TAKEOVER_SINCE: Final = 11

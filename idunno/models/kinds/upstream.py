@@ -25,8 +25,6 @@ KEY_PREFIX: Final = "IDUNNO_UPSTREAM_KEY"
 CA_VARIABLE: Final = "IDUNNO_UPSTREAM_CA"
 OPTIONS: Final = ("model", "key_env", "timeout", "batch_requests")
 ENGINE_OPTIONS: Final = ("model", "key_env", "batch_requests")
-ENGINES_SINCE: Final = 10
-"""The state machine version from which every worker serves an engine."""
 SILENCE_S: Final = 300.0
 SILENCE_MAX_S: Final = 590
 """For how long a server may be silent. The runner ends a request after 600 s."""

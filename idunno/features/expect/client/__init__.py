@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 async def read_expectation(client: Base, expect: object, encode: Encode, report: Callable[[str], None]) -> Expectation:
-    """Read a file or table of rows and outputs. Raises InvalidArgument, Incompatible, TooLarge,
+    """Read a file or table of rows and outputs. Raises InvalidArgument, TooLarge,
     OSError."""
     from idunno.features.expect.client.check import Expectation
     from idunno.features.expect.client.table import read

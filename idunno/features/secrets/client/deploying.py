@@ -55,7 +55,7 @@ class Provisions:
 async def provisions_of(
     client: Base, model: str, project: ProjectOptions, secrets: Sequence[str], ports: Sequence[int], config: ModelConfig
 ) -> Provisions:
-    """Checks them before anything is uploaded. Raises InvalidArgument, Incompatible, NotFound,
+    """Checks them before anything is uploaded. Raises InvalidArgument, NotFound,
     OSError."""
     names = sorted(set(map(check_name, secrets)))
     if twice := [name for name in checked_variables(project.env) if name in names]:
@@ -69,7 +69,7 @@ async def provisions_of(
 
 
 async def with_secrets(client: Base, model: str, provisions: Provisions, secrets: Mapping[str, str]) -> Provisions:
-    """Seals the secrets of a FoundModel with the others. Raises InvalidArgument, Incompatible."""
+    """Seals the secrets of a FoundModel with the others. Raises InvalidArgument."""
     values = checked_variables({**provisions.values, **secrets})
     if values == provisions.values:
         return provisions

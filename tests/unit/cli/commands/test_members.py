@@ -11,7 +11,7 @@ from idunno.base.ids import NodeId
 from idunno.cli.commands import members
 from idunno.client.api import Cluster
 from idunno.coordinator.api import GoneNode, GpuInfo, Member
-from idunno.models.hosted.devices import CardHolder, Device
+from idunno.models.hosted.devices import CardHolder
 from idunno.scheduler.api.calls import ModelWorker
 from tests.support.fake_cluster import model
 from tests.unit.cli.support import Terminal
@@ -40,7 +40,7 @@ def test_members_lists_each_gpu_with_its_holders_and_use(idunno: Terminal, monke
 
     async def listed(cluster: Cluster) -> list[Member]:
         rest = NodeId("1" * 16), "", "active", "worker", 0, "0.7.0", 1, ""
-        return [Member("n1", *rest, gpus=gpus), Member("n2", *rest, devices=[Device("cuda:c", "T4", "cuda", size)])]
+        return [Member("n1", *rest, gpus=gpus), Member("n2", *rest, gpus=[GpuInfo("cuda:c", "T4", size)])]
 
     monkeypatch.setattr(Cluster, "members", listed)
     assert [" ".join(line.split()) for line in idunno.ok("members").out.splitlines()[-4:]] == [

@@ -117,11 +117,14 @@ def test_the_page_and_its_json_say_why_the_last_processes_ended(idunno: Terminal
     assert (document["process_ends"]["ends"][0]["cause"], document["asleep"]) == ("sleep", False)
 
 
-def test_a_node_without_the_report_of_parts_still_shows_the_page(idunno: Terminal) -> None:
+def test_an_incomplete_report_of_parts_still_shows_the_page(idunno: Terminal, monkeypatch) -> None:
+    monkeypatch.setattr(
+        "idunno.cli.commands.signatures.parts_of", AsyncMock(return_value=ModelParts(is_complete=False))
+    )
     with_signature(idunno, msgspec.structs.replace(SIGNATURE, in_place=True, execution="by its library: X is odd"))
     page = idunno.ok("models", "dog").out
     assert "X is odd" in page
-    assert "not upgraded" in page
+    assert "statistics are missing" in page
     assert "by its library" not in page
 
 

@@ -13,8 +13,8 @@ LOOPBACK, OPEN = "http://127.0.0.1:8000", "https://10.0.0.1:8443"
 NO_DOMAIN = Hosts()
 
 
-def urls_of(urls, model="shop", *, release="0.6.0", at_domain=NO_DOMAIN, is_local=False, is_page=False, **config):
-    members = [SimpleNamespace(version=release, urls=urls, address="10.0.0.1:7000")]
+def urls_of(urls, model="shop", *, at_domain=NO_DOMAIN, is_local=False, is_page=False, **config):
+    members = [SimpleNamespace(urls=urls, address="10.0.0.1:7000")]
     return app_urls(App(model, ModelConfig(**config), at_domain, members, members * is_local, is_page))
 
 
@@ -25,16 +25,15 @@ def domain(unserved="", **host):
 
 
 @pytest.mark.parametrize(
-    ("release", "origins", "hosts", "expected"),
+    ("origins", "hosts", "expected"),
     [
-        ("0.6.0", [LOOPBACK], ["a.example"], ["http://a.example:8000/", "http://shop.localhost:8000/"]),
-        ("0.10.0", [LOOPBACK, OPEN], ["a.example"], ["https://a.example/", "http://shop.localhost:8000/"]),
-        ("0.6.0", [OPEN], [], []),
-        ("0.5.0", [LOOPBACK], [], []),
+        ([LOOPBACK], ["a.example"], ["http://a.example:8000/", "http://shop.localhost:8000/"]),
+        ([LOOPBACK, OPEN], ["a.example"], ["https://a.example/", "http://shop.localhost:8000/"]),
+        ([OPEN], [], []),
     ],
 )
-def test_a_host_name_is_shown_only_where_it_is_served(release, origins, hosts, expected):
-    found = urls_of({"": origins}, "Shop", release=release, hosts=hosts)
+def test_a_host_name_is_shown_only_where_it_is_served(origins, hosts, expected):
+    found = urls_of({"": origins}, "Shop", hosts=hosts)
     assert (found.host_urls, found.urls) == (expected, [f"{origins[-1]}/web/Shop/"])
 
 

@@ -28,9 +28,7 @@ def pin(monkeypatch):
         content = json.dumps({"entry": entry, "api": api}).encode()
         files = [FileVersion("model.bin", "a", 1), FileVersion(ENTRY, "b", 1)]
         blocks = [[("0" * 64, 1)], [(block_id(content), len(content))]]
-        # A node of release 0.3.0 reports neither the kind nor the authors.
-        reported = {} if others is None else {"runtime": kind, "other_authors": others}
-        stored = StoredModel(ModelSettings("m", 1), "me", files, blocks, **reported)
+        stored = StoredModel(ModelSettings("m", 1), "me", files, blocks, runtime=kind, other_authors=others)
 
         async def call(*_):
             return stored
@@ -39,7 +37,7 @@ def pin(monkeypatch):
             return content if served is None else served
 
         monkeypatch.setattr(trust, "read_file", read_file)
-        signature = SimpleNamespace(kind=kind if others is None else "onnx")  # which a model's code could forge
+        signature = SimpleNamespace(kind="onnx")  # which a model's code could forge
         claimed = SimpleNamespace(model="m", version=1, signature=signature)
         return await trust.pin(SimpleNamespace(_call=call, _deadline=lambda: None), claimed, trust=trusted)
 

@@ -62,10 +62,9 @@ def test_bad_variables_in_model_toml_are_refused(text):
         model_toml.read(text.encode())
 
 
-def test_variables_in_model_toml_need_an_upgraded_cluster_and_code():
+def test_variables_in_model_toml_need_code():
     found = FoundModel("onnx", [made_file("model.toml", b'env.A = "1"')])
     spec = run_spec(found.runtime, found.run_files, RecordedFlags())
-    assert spec.machine_version == 8
     with pytest.raises(InvalidArgument):
         check_variables(found, spec)
 
