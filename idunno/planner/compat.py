@@ -64,16 +64,6 @@ def causes_in(failure: str) -> list[Finding]:
     return causes
 
 
-def is_told_by_sentence(difference: Finding) -> bool:
-    """Whether its sentence alone shows which setting ends it, as in release 0.6.0."""
-    return _setting_of(difference) == _setting_of(_stored(str(difference)))
-
-
-def _setting_of(finding: Finding) -> object:
-    remedy, variable = finding.remedy, finding.subject if finding.kind == Kind.VARIABLE else ""
-    return variable, finding.kind == Kind.ENV_FILE, remedy.volumes, remedy.health_path, remedy.stop_timeout_s
-
-
 def _completed(lines: Iterable[str], known: Iterable[Finding], read: Callable[[str], Finding]) -> list[Finding]:
     by_sentence = {str(one): one for one in known}
     return [by_sentence.get(line) or read(line) for line in lines]

@@ -153,6 +153,6 @@ def _lacking_volume(loss: str, model: str, to_keep: Sequence[str]) -> Finding:
 async def _report(client: Base, model: str, *, is_exact: bool = False) -> SandboxReport:
     try:
         return await client.session.call(SANDBOX_REPORT, AskReport(model, is_exact), timeout_s=REPORT_S)
-    except IdunnoError as error:  # the command goes on; a node of an earlier release has no such report
+    except IdunnoError as error:  # the command goes on
         log.info("the refusals and changed files of %s are not known: %s", model, error)
         return SandboxReport()

@@ -6,7 +6,7 @@ import pytest
 
 from idunno.models.findings import Finding, Gain, Kind, Remedy
 from idunno.models.hosted.config import NO_CONFIG, ModelConfig
-from idunno.planner.compat import causes_in, is_told_by_sentence, refusal_findings, stored_findings
+from idunno.planner.compat import causes_in, refusal_findings, stored_findings
 from idunno.planner.runs.supplied import unsupplied
 
 LOST = "compose.yaml: the volume a:/data is not mounted, and what the app writes ends with its process"
@@ -90,12 +90,10 @@ def test_a_setting_ends_a_stored_difference(line, config):
     findings = stored_findings([line], [])
     assert unsupplied(findings, NO_CONFIG)
     assert not unsupplied(findings, config)
-    assert is_told_by_sentence(*findings)
 
 
 def test_another_wording_needs_its_data():
     finding = Finding(Kind.VARIABLE, "compose.yaml", "A is missing", subject="A")
-    assert not is_told_by_sentence(finding)
     assert stored_findings([str(finding)], [finding]) == [finding]
 
 
