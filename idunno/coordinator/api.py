@@ -292,7 +292,7 @@ class StatusResponse(msgspec.Struct, AsDataclass, frozen=True):
     streams: list[StreamInfo] = []
     # files (with old versions and the trash) | jobs | models | other -> the bytes of one copy
     stored_bytes: dict[str, int] = {}
-    # What is under way or away, so that `status --check` does not pass yet; None before 0.5.0.
+    # What is under way or away, so that `status --check` does not pass yet.
     unsettled: list[str] | None = None
     # By node that has started in the last hour: the models that it has set up, but could not call.
     uncalled: dict[str, list[str]] = {}

@@ -68,7 +68,7 @@ class CheckAddressResponse(msgspec.Struct, frozen=True):
 
     tcp: str
     udp: str
-    trial: Trial | None = None  # of the way to the newcomer; None up to 0.7.0
+    trial: Trial | None = None  # of the way to the newcomer
 
 
 CHECK_ADDRESS: Final = Method("join.check-address", CheckAddress, CheckAddressResponse, Role.ANYONE)

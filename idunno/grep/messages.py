@@ -109,8 +109,6 @@ class SearchCopy(msgspec.Struct, frozen=True):
 
 SEARCH: Final = Method("grep.search", Query, NodeResult, Role.NODE)
 QUERY: Final = Method("grep.query", Query, QueryResponse, Role.READER)
-# Other files have calls of their own, because an older node would not see `files`, and would search
-# its logs instead.
 SEARCH_FILES: Final = Method("grep.search-files", Query, NodeResult, Role.NODE)
 QUERY_FILES: Final = Method("grep.query-files", Query, QueryResponse, Role.ADMIN, provisional=True)
 KEEP_LINES: Final = Method("grep.keep-lines", KeepLines, Empty, Role.NODE)

@@ -39,8 +39,6 @@ class RowsRequest(msgspec.Struct, frozen=True, gc=False, tag="rows"):
     """Whether the outputs come as tensors, not as JSON values."""
     left_s: float
     """The time until the deadline."""
-    apart: bool = False
-    """Whether the sender can read separate outputs for each request. Only 0.3.0 still asks."""
     options: bytes = b""
     """Of all requests of the batch (models/options.py)."""
 
@@ -55,15 +53,13 @@ class BodyRequest(msgspec.Struct, frozen=True, gc=False, tag="bodies"):
     """The bytes of each request's file."""
     tensors: bool
     left_s: float
-    apart: bool = False
     options: bytes = b""
     row_errors: bool = False
-    """The only request wants an error for each bad row. Earlier releases ignore that."""
+    """The only request wants an error for each bad row."""
 
 
 class RowsWithOptions(RowsRequest, frozen=True, gc=False, tag="rows-with-options"):
-    """Earlier releases would ignore `options`. They cannot decode this tag, so the batch goes to
-    another node."""
+    """A gateway of 0.8.0 sends a request that has `options` with this tag."""
 
 
 class BodiesWithOptions(BodyRequest, frozen=True, gc=False, tag="bodies-with-options"):
@@ -112,7 +108,7 @@ class WebStep(StreamRequest, frozen=True, gc=False, kw_only=True, tag="web"):
 
     request: WebRequest | None = None
     bytes_max: int = 0
-    """The limit on the data of its event. 0, from earlier releases: the process chooses."""
+    """The limit on the data of its event. 0: the process chooses."""
 
 
 class WebEvent(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -208,7 +204,7 @@ class BatchResponse(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     frame: TunnelFrame | None = None
     has_tunnels: bool = False  # in a report
     app_s: Seconds | None = None
-    """How long a WebStep has waited for the app. Release 0.7.0 does not send it."""
+    """How long a WebStep has waited for the app."""
 
 
 BatchRequest: TypeAlias = RowsRequest | BodyRequest | StreamRequest | WebStep | RowsWithOptions | BodiesWithOptions
@@ -220,14 +216,6 @@ _TO_WEB_APP: Final[msgspec.msgpack.Decoder[BatchRequest | TunnelFrame | Hurry]] 
 )
 _RESPONSES: Final = msgspec.msgpack.Decoder(BatchResponse)
 encode = _ENCODER.encode
-
-
-def with_options(batch: BatchRequest) -> BatchRequest:
-    """The batch in a form that no release runs without its options. Streams need none: earlier
-    releases cannot decode them."""
-    if type(batch) is RowsRequest:
-        return RowsWithOptions(*msgspec.structs.astuple(batch))
-    return BodiesWithOptions(*msgspec.structs.astuple(batch)) if type(batch) is BodyRequest else batch
 
 
 decode_request: Final = message_decoder(_REQUESTS.decode, "a request to a model")

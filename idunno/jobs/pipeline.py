@@ -40,7 +40,7 @@ class Pipeline(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     stages: tuple[tuple[str, str], ...]  # each one's mode, and the field that it passes on
     steps: tuple[Step, ...]
     is_in_front: bool = False  # a model had its name at submit
-    is_typed: bool = False  # else its stages exchange JSON, as on the workers of release 0.4.0
+    is_typed: bool = False  # else its stages exchange JSON: the job was stored below state machine version 8
 
     @property
     def is_plain(self) -> bool:

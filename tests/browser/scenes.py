@@ -117,7 +117,7 @@ def _member(at, name, alive, models, now):
         paused="",
         watches=[] if place is None else sorted({alive[(place + step) % len(alive)] for step in (-1, 1, 2)} - {name}),
         models=[model.model for model in models if name in model.workers],
-        **(figures if place not in (None, 2) else {}),  # one runs an earlier release
+        **(figures if place not in (None, 2) else {}),  # one does not respond
     )
 
 

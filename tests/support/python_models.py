@@ -111,7 +111,7 @@ class Process:
 
     def outputs(self, *requests, tensors=False):
         bodies = [json.dumps(request).encode() for request in requests]
-        return self.ask(BodyRequest(1, "json", list(map(len, bodies)), tensors, 1e12, True), b"".join(bodies))
+        return self.ask(BodyRequest(1, "json", list(map(len, bodies)), tensors, 1e12), b"".join(bodies))
 
     def __call__(self, *requests):
         """For each request its outputs, or the code of its error."""

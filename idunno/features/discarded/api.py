@@ -20,7 +20,7 @@ class DiscardedReport(msgspec.Struct, frozen=True):
     running: list[str] = []  # the nodes of the processes that will leave a set
     ending: list[str] = []  # the nodes of those that are about to
     short_of_disk: list[str] = []  # of the running ones
-    unknown: list[str] = []  # the nodes that are down, silent or of an earlier release
+    unknown: list[str] = []  # the nodes that are down or silent
     why_no_takeover: str = ""  # "": a new path of a volume would get the app's files
     own_paths: list[str] = []  # those for which its volume has files already, also if they are unset
 
@@ -39,7 +39,7 @@ class NodeApps(msgspec.Struct, frozen=True):
 
     running: list[str] = []
     with_sets: list[str] = []
-    unknown: list[str] = []  # the nodes that are silent, or of an earlier release
+    unknown: list[str] = []  # the nodes that are silent
 
 
 DISCARDED: Final = Method("discarded.list", AskSets, DiscardedReport, Role.USER, provisional=True)

@@ -11,7 +11,7 @@ from idunno.wire.calls import Method, Role
 
 class ModelParts(msgspec.Struct, frozen=True):
     parts: list[ModelPart] = []  # of the running processes, the most CPU time first
-    is_complete: bool = True  # False: a node is slow, down or of an earlier release
+    is_complete: bool = True  # False: a node is slow or down
     hints: list[Hint] = []
     threads: dict[str, ThreadChoice] = {}  # of a web app, by the names of its workers
 

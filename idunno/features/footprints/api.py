@@ -14,7 +14,7 @@ class Footprint(msgspec.Struct, AsDataclass, frozen=True):
     """What all versions of a deployment take, in bytes."""
 
     memory: dict[str, int] = {}  # of its processes, by node
-    memory_unknown: list[str] = []  # its workers that are down, slow or of an earlier release
+    memory_unknown: list[str] = []  # its workers that are down or slow
     stored: int = 0  # one copy of its versions and its volume's copies; what they share counts once
     stored_shared: int = 0  # the part of `stored` that other deployments have too
     on_workers: dict[str, int] = {}  # its unpacked images, and its volume at the last copy, by node

@@ -18,7 +18,7 @@ class VersionReport(msgspec.Struct, frozen=True):
     changed: list[str] = []  # files of running processes
     discarded: list[str] = []  # files of processes that have ended
     to_keep: list[str] = []  # the paths for a volume that would keep both
-    findings: list[Finding] = []  # the refusals as data, except those on nodes of 0.6.0
+    findings: list[Finding] = []  # the refusals as data
     causes: list[Finding] = []  # of its exceptions and failed installs; they count only if its deploy fails
 
 
@@ -29,10 +29,10 @@ class AskReport(msgspec.Struct, frozen=True):
 
 class SandboxReport(msgspec.Struct, frozen=True):
     versions: list[VersionReport] = []  # empty unless the caller owns the model, or is an admin
-    silent: list[str] = []  # the model's workers that are slow, down or of an earlier release
+    silent: list[str] = []  # the model's workers that are slow or down
     closed_links: list[str] = []  # why its links, or those to it, lead nowhere
     has_unused_links: bool = False  # its serving version has no container
-    has_causes: bool = False  # False: a node of an earlier release may have told them only in its error
+    has_causes: bool = False  # False: a node did not respond, so they may be only in the deploy's error
     may_have_files: bool = False  # it is a web app, or has a volume, and is not ephemeral
 
 

@@ -77,7 +77,7 @@ class RefusalService:
         closed = [why_closed(machine, model, target) for target in config.targets]
         closed += [why_closed(machine, caller.model, model) for caller in machine.configs.calling(model)]
         is_unused = bool(config.links) and not serving.needs.container
-        has_causes = not errors and all(one.has_causes for one in sent.values())
+        has_causes = not errors
         may_have_files = (serving.runtime == WEB or bool(config.volumes)) and not config.ephemeral
         return SandboxReport(reports, sorted(silent), list(filter(None, closed)), is_unused, has_causes, may_have_files)
 

@@ -86,7 +86,7 @@ class ReplayService:
         """The replay that this version still needs, if any. Raises IdunnoError."""
         machine = await self._node.cluster.read(READ_S)
         serving, new = machine.registry.find(model), machine.registry.version(model, version)
-        if machine.roster.machine_version < 6 or serving is None or new is None or new is serving:
+        if serving is None or new is None or new is serving:
             return None
         if new.before != NEVER_SERVED or new.replay or new.configured.has_volume:
             return None

@@ -68,7 +68,6 @@ from idunno.ipc.inference import (
     WebStep,
     decode_response,
     encode,
-    with_options,
 )
 from idunno.ipc.packets import Bytes, Ended, Packets, close_all
 
@@ -169,7 +168,7 @@ class Channel:
         message, data = _batch_request(self._batch_id, batch, now)
         self.rows = sum(message.rows) if isinstance(message, RowsRequest) else len(message.sizes)
         self.latency.on_send(trip.sent)
-        self._send(with_options(message) if message.options else message, data)
+        self._send(message, data)
 
     def is_overdue(self, peak: PeakLatency, now: float, allowed_s: float) -> bool:
         """`allowed_s`: how long model.toml allows a call to take."""
@@ -417,16 +416,16 @@ def _batch_request(number: int, batch: list[InferenceRequest], now: float) -> tu
             return msgspec.structs.replace(content.message, id=number, left_s=left_s), [content.content]
         files = list(map(_FILE, batch))
         sizes = list(map(len, files))
-        return BodyRequest(number, content.kind, sizes, tensors, left_s, True, content.options, first.row_errors), files
+        return BodyRequest(number, content.kind, sizes, tensors, left_s, content.options, first.row_errors), files
     if len(batch) == 1:
         sizes = list(map(len, content.inputs))
         return RowsRequest(
-            number, content.digest, [content.rows], sizes, tensors, left_s, False, content.options
+            number, content.digest, [content.rows], sizes, tensors, left_s, content.options
         ), content.inputs
     columns = list(zip(*map(_INPUTS, batch), strict=True))
     sizes = [sum(map(len, column)) for column in columns]
     rows = list(map(_ROWS, batch))
-    return RowsRequest(number, content.digest, rows, sizes, tensors, left_s, True, content.options), sum(columns, ())
+    return RowsRequest(number, content.digest, rows, sizes, tensors, left_s, content.options), sum(columns, ())
 
 
 def _web_outcome(response: BatchResponse, data: bytes, version: int) -> WebResponse | IdunnoError:

@@ -15,7 +15,6 @@ import msgspec
 from idunno.base.errors import IdunnoError
 from idunno.base.tasks import Tasks
 from idunno.coordinator.state_machine import fitting, hand_over
-from idunno.coordinator.state_machine.job_targets import has_typed_stages
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.names import tracking_name
 from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of, ports_of
@@ -56,7 +55,6 @@ class _VersionState:
         self.signature: Signature | None = None
         self.read_task: asyncio.Task[None] | None = None
         self.was_tried = False
-        self.is_typed = False  # as in its last route
 
 
 class GatewayRoutes:
@@ -125,13 +123,11 @@ class GatewayRoutes:
         return [caller for caller, targets in self._targets.items() if model in targets]
 
     def following_roster(self) -> list[str]:
-        """The models whose routes depend on the users or on what the present nodes have, or predate
-        an upgrade."""
-        is_typed = has_typed_stages(self._machine)
+        """The models whose routes depend on the users or on what the present nodes have."""
         return [
             model
             for model, versions in self._versions.items()
-            if any(version.record.needs or version.is_typed != is_typed for version in versions.values())
+            if any(version.record.needs for version in versions.values())
             or any(version.record.configured.has_volume for version in versions.values())
             or any(version.record.runtime == WEB or version.record.failures for version in versions.values())
         ]
@@ -147,7 +143,7 @@ class GatewayRoutes:
         ready = [self._machine.roster.name(worker.node) for worker in record.workers if worker.state == "ready"]
         if version.signature is None and version.read_task is None and ready and self._store is not None:
             version.read_task = self._tasks.begin(self._fetch(self._store, version), "signature for the gateway")
-        signature, version.is_typed = version.signature, has_typed_stages(self._machine)
+        signature = version.signature
         no_fit = self._why_nowhere(record)
         config = self._machine.configs.of(record.model)
         links = config.links if record.needs.container else {}
@@ -175,7 +171,6 @@ class GatewayRoutes:
             has_network=bool(ports_of(record) or links) or record.configured.has_volume,
             has_volume=record.configured.has_volume,
             may_vary=bool(record.access.secrets or record.custody or record.configured.has_varied),
-            is_typed=version.is_typed,
             holders=tuple(ready),
             wake_s=self._wake_s(record, version.signature),
             stop_s=self._stop_s(record) if record.configured.has_volume else 0.0,

@@ -184,6 +184,6 @@ class Director:
         return of_rows(rows) if len(rows) else []
 
     def _passed_on(self, outputs: Values) -> Values:
-        """The outputs as the job's stages see them. A job that workers of release 0.4.0 may share
-        keeps only what JSON holds, so that all attempts agree."""
+        """The outputs as the job's stages see them. A stored job that release 0.4.0 may have
+        begun keeps only what JSON holds, so that all attempts agree."""
         return outputs if self._pipeline.is_typed else msgspec.json.decode(encode_json(as_list(outputs)), type=list)

@@ -144,7 +144,7 @@ class DeleteApplication(msgspec.Struct, frozen=True):
 class ListApplications(msgspec.Struct, frozen=True):
     skip: int = 0  # for paging
     name: str = ""  # only those of this name
-    model: str = ""  # only the applications that name this model; nodes before 0.4.0 ignore it
+    model: str = ""  # only the applications that name this model
 
 
 class Applications(msgspec.Struct, frozen=True):
@@ -200,19 +200,19 @@ class StoredModel(msgspec.Struct, frozen=True):
     owner: str
     files: list[FileVersion]
     blocks: list[list[tuple[str, int]]]  # of each file: their names, which are hashes, and sizes
-    # Of the whole model. Nodes before 0.4.0 leave these out.
+    # Of the whole model.
     versions: list[int] = []  # all that are kept, ascending
     with_reference: list[int] = []  # those that have a reference table for drift
     is_tracked: bool = False
     has_description: bool = False
     unloaded_by: str = ""
     changes_owner: bool = False  # the caller may deploy a version, and would become the owner
-    # Of the version. Earlier releases leave these out.
+    # Of the version.
     runtime: str = ""
     other_authors: list[str] | None = None  # the users but the caller who have deployed it or stored a file of it
     history: DeployHistory = DeployHistory()  # of the whole model
     awaits_example: bool = False  # it has not passed the check on its example
-    # Release 0.5.0 refuses a field of `needs` that it does not know, so `container` is sent apart.
+    # Release 0.8.0 expects `container` apart from the other needs.
     labels_and_device: Needs = msgspec.field(default=ANY_NODE, name="needs")
     access: Access = NO_ACCESS
     replication: str = ""
@@ -222,7 +222,7 @@ class StoredModel(msgspec.Struct, frozen=True):
     container: str = ""  # as in Needs
     has_weaker_author: bool | None = None  # it is from someone who could not deploy it as the caller can
     has_failed_to_start: bool = False  # it has failed, and never served
-    linked_from: list[str] | None = None  # the names with an open link to the model; None up to 0.7.0
+    linked_from: list[str] | None = None  # the names with an open link to the model
     own_settings: ModelConfig | None = None  # the `settings` of its ModelRecord
     ceded: tuple[str, ...] = ()  # as there
     before: int = 0  # as there

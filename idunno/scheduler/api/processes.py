@@ -32,7 +32,7 @@ class ProcessEnds(msgspec.Struct, AsDataclass, frozen=True):
     """Why the last processes of a deployment have ended. A node forgets that when it restarts."""
 
     ends: list[EndedProcess] = []  # the newest first
-    unknown: list[str] = []  # the nodes that are down, slow or of an earlier release
+    unknown: list[str] = []  # the nodes that are down or slow
 
 
 PROCESS_ENDS: Final = Method("model.process-ends", ByModel, ProcessEnds, Role.READER)

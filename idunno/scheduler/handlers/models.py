@@ -106,7 +106,7 @@ LATER_FIELDS: Final = (
     "wake_s",
     "why_awake",
 )
-"""Of ModelInfo. Clients of earlier releases do not send them back."""
+"""Of ModelInfo. A change of only these does not end a wait."""
 RESERVE_ATTEMPTS: Final = 5
 """A deploy is planned again if replicas on GPUs have changed before it reached the log."""
 MODELS_MAX: Final = 5_000

@@ -41,7 +41,7 @@ def test_interleaved_callers_and_a_job_each_get_their_own_parameters(serve, monk
     process, seen = Process(served.child.model()), []
 
     def request(tag):
-        message = BodyRequest(1, "json", [3], False, 1e9, True, encode(Options({"tags": [tag]})))
+        message = BodyRequest(1, "json", [3], False, 1e9, encode(Options({"tags": [tag]})))
         return json.loads(process.ask(message, b'"r"')[0].values[0])
 
     def step(stream, name, data, options=b""):
@@ -130,7 +130,7 @@ def test_a_timeout_in_the_models_own_code_fails_only_its_row(tmp_path):
 
 def test_a_model_with_one_method_gets_a_signature_the_check_and_parameters(scaled):
     assert ([str(spec) for spec in scaled.signature.outputs], scaled.policy.is_batched) == (["y float64[N]"], True)
-    message = BodyRequest(1, "json", [9], False, 1e9, True, encode(Options({"factor": 3})))
+    message = BodyRequest(1, "json", [9], False, 1e9, encode(Options({"factor": 3})))
     assert Process(scaled).ask(message, b"[[1],[2]]")[0].values == (b'{"y":3.0}', b'{"y":6.0}')
     (tensor,) = Process(scaled).outputs([[1], [2]], tensors=True)[0].tensors
     assert (tensor.name, np.frombuffer(tensor.data).tolist()) == ("y", [2, 4])

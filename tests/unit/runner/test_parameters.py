@@ -7,7 +7,7 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from idunno.ipc.inference import BodyRequest, with_options
+from idunno.ipc.inference import BodyRequest
 from idunno.models import invocations
 from idunno.models.kinds.interface import Invoked
 from idunno.models.options import Options, encode
@@ -18,8 +18,8 @@ CODE = "def predict(batch: list[str], hidden=0, *, k: int = 3): return [f'{text}
 
 
 def ask(model, *bodies, **chosen):
-    request = BodyRequest(1, "json", list(map(len, bodies)), False, 1e12, True, encode(Options(**chosen)))
-    return Process(model).ask(with_options(request), b"".join(bodies))
+    request = BodyRequest(1, "json", list(map(len, bodies)), False, 1e12, encode(Options(**chosen)))
+    return Process(model).ask(request, b"".join(bodies))
 
 
 def test_a_version_of_an_earlier_release_takes_its_parameters(serve):  # noqa: F811

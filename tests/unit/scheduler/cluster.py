@@ -110,7 +110,7 @@ class Node:
 
 
 class World:
-    def __init__(self, nodes: int = 5, config: SchedulerConfig | None = None) -> None:
+    def __init__(self, nodes: int = 5, config: SchedulerConfig | None = None, version: int = 11) -> None:
         self.machine = ClusterStateMachine()
         self.index = 0
         self.now_ms = 1_700_000_000_000
@@ -120,7 +120,7 @@ class World:
         self.term = 0
         self.nodes: dict[NodeId, Node] = {}
         self.node = Actor(node_id(1), Role.NODE)
-        self.do(msgspec.structs.replace(genesis(min(3, nodes)), machine_version=11), self.node)
+        self.do(msgspec.structs.replace(genesis(min(3, nodes)), machine_version=version), self.node)
         for i in range(4, nodes + 1):
             self.machine.roster._store_node(node_record(i))
         for i in range(1, nodes + 1):

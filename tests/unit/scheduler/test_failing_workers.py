@@ -145,6 +145,8 @@ async def test_the_next_scheduler_forgives_a_worker_that_was_lost_and_one_with_a
         assert set(excluded(world)) == {"n2"}
         files = [FileVersion("m.onnx", "models/digits", 1)]
         await world.call(DEPLOY, DeployModel("digits", "onnx", files, "deploy anew"))
+        for worker in world.machine.registry.version("digits", 2).workers:
+            await world.at_leader(WORKER_REPORT, WorkerReport(worker.node, "digits", 2, ""), int(worker.node, 16))
         assert excluded(world) == {}
 
 

@@ -197,7 +197,7 @@ async def test_rollbacks_go_back_one_by_one_and_a_deploy_that_was_given_up_says_
 
 
 async def test_a_job_whose_version_was_replaced_before_the_upgrade_goes_on_with_the_one_that_serves() -> None:
-    async with World() as world:
+    async with World(version=4) as world:
         world.lead(1)
         await deploy(world, "d1")
         await report(world, 1)

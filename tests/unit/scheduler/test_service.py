@@ -398,12 +398,10 @@ async def test_a_list_of_jobs_tells_its_reasons_in_short_and_one_job_in_full() -
         world.lead(1)
         await deployed(world)
         await submitted(world)
-        files = [FileVersion("m.onnx", "models/digits", 1)]
-        await world.call(DEPLOY, DeployModel("digits", "onnx", files, "again"))
         said = "\u00fc" * 1_000
         workers = world.machine.registry.get("digits").workers
         for worker in workers:
-            world.do(c.ReportWorker("digits", 2, worker.node, said), Actor(worker.node, Role.NODE))
+            world.do(c.ReportWorker("digits", 1, worker.node, said), Actor(worker.node, Role.NODE))
         [listed] = (await world.call(JOBS, ListJobs())).jobs
         assert len(listed.reason.encode()) <= job_calls.REASON_BYTES_MAX + 4
         assert listed.reason.endswith(" ...")

@@ -40,7 +40,7 @@ class ModelPage(msgspec.Struct, frozen=True, kw_only=True):
     routes: list[RouteRow]
     recent: Charts  # the last 15 minutes
     history: Charts  # the last day
-    lacks: list[str]  # the nodes that have not reported: they are down, or of an earlier release
+    lacks: list[str]  # the nodes that have not reported: they are down
 
 
 MODEL_PAGE: Final = Method("dashboard.model", ByModel, ModelPage, Role.READER)

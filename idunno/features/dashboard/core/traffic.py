@@ -24,7 +24,7 @@ class Traffic(msgspec.Struct, frozen=True, array_like=True, gc=False):
     queries: int = 0  # of jobs
     classes: tuple[int, ...] = ()  # latency histogram of successful requests
     rows: int = 0  # of these requests
-    rejected: int = 0  # of `failed`, by the caller's fault; release 0.4.0 does not tell them apart
+    rejected: int = 0  # of `failed`, by the caller's fault
 
     @property
     def faults(self) -> int:

@@ -29,7 +29,7 @@ def of_gateway_links(links: Sequence[GatewayLink], untested: Collection[str]) ->
             failed[link.target].append(link)
     findings = [_unreachable(to_one_node) for to_one_node in failed.values()]
     if untested:
-        text = f"those of {some_of(sorted(untested))} were not tested, which needs 0.7.0 and a gateway that responds"
+        text = f"those of {some_of(sorted(untested))} were not tested, which needs a gateway that responds"
         findings.append(Finding(CHECK, "warning", text, "see the other findings, and run `idunno doctor` again"))
     if findings or not links:
         return findings

@@ -190,7 +190,6 @@ async def _survey(
 
 
 async def _trials(callers: Mapping[NodeId, Caller], names: dict[NodeId, str]) -> dict[Way, Trial]:
-    """Nodes up to 0.7.0 test nothing, but the ways to them are tested."""
     responses, _ = await _call_all(callers, callers, TRY_PACKETS, Targets(list(names)), TRIAL_S)
     return {
         (names[source], names[target]): trial

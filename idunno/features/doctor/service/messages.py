@@ -31,7 +31,7 @@ class Tried(msgspec.Struct, frozen=True):
 class Examined(msgspec.Struct, frozen=True):
     facts: Facts
     heard: list[NodeId]
-    gateway: Invitation = Invitation()  # empty if it does not respond, and before 0.7.0
+    gateway: Invitation = Invitation()  # empty if it does not respond
 
 
 class TryGateways(msgspec.Struct, frozen=True):

@@ -38,7 +38,7 @@ class Probe(msgspec.Struct, frozen=True):
 
 class Probed(msgspec.Struct, frozen=True):
     unseen: list[Entry]
-    unconditional: list[str] = []  # writable folders without conditional writes; not from 0.5.0
+    unconditional: list[str] = []  # writable folders without conditional writes
 
 
 PROBE: Final = Method("location.probe", Probe, Probed, Role.NODE)

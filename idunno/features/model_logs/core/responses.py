@@ -35,13 +35,13 @@ class ErrorLines(NamedTuple):
 
 
 class NodeLines(msgspec.Struct, frozen=True):
-    """A node's digest or page. Release 0.5.0 always sends its newest lines, and marks no errors."""
+    """A node's digest or page."""
 
     lines: list[Line]
     truncated: bool
     errors: list[ErrorLines] = []
     has_more: bool = False
-    traceback_us: int = 0  # of its newest one, also before the cursor; release 0.7.0 does not send it
+    traceback_us: int = 0  # of its newest one, also before the cursor
 
 
 def node_digest(lines: Iterable[Line], errors: list[Error], after_us: int, *, truncated: bool) -> NodeLines:

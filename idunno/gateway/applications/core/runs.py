@@ -236,7 +236,7 @@ class Run:
         if self._contributions and self._stage == len(self.plan.stages) and not state.variant.shadow:
             source = with_contributions(source)
         is_passed_on = self._stage < len(self.plan.stages) or self._parent.wants_blocks
-        if is_passed_on and routes and routes[0].is_typed and self._parent.values and not state.variant.shadow:
+        if is_passed_on and routes and self._parent.values and not state.variant.shadow:
             source = replace(source, options=options.with_typed(source.options))
         signature = routes[0].signature if routes else None
         if signature is None or not signature.parameters or not isinstance(source, Body):

@@ -35,7 +35,7 @@ def for_model(content: Body | PackedRows, route: ModelRoute | None) -> Body | Pa
     """What the model is sent: for a stage's outputs, blocks if JSON would give it other rows."""
     if type(content) is not StageBody:
         return content
-    if route is not None and route.is_typed and _needs_blocks(content, route.signature):
+    if route is not None and _needs_blocks(content, route.signature):
         return Body(results.MAGIC + content.outputs.as_blocks(), results.KIND, content.options)
     return Body(content.content, content.kind, content.options)
 

@@ -317,8 +317,6 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
     repeated."""
     may_vary: bool = False
     """Its answers may change with its secrets, or with its name's variables."""
-    is_typed: bool = False
-    """Its processes on all nodes read and write blocks between the stages of an application."""
     stop_s: float = 0.0
     """With a volume: the longest stop of its process."""
     wake_s: float = 0.0

@@ -167,8 +167,8 @@ def assignment_of(record: ModelRecord, *, is_untried: bool = False, replaces: in
 
 
 def _later_mark(assignment: Assignment) -> tuple[int, ...]:
-    """What the hash covers beyond that of 0.7.0. Without sleep or a deploy it is empty, so that a
-    leader of that release computes the same hash. Otherwise the assignments are only sent again."""
+    """The end of what the hash covers. Without sleep or a deploy it is empty, as in 0.8.0, so that
+    such a leader computes the same hash. Otherwise the assignments are only sent again."""
     mark = assignment.sleep_after_s, assignment.replaces
     return mark if any(mark) else ()
 

@@ -3,7 +3,6 @@ from __future__ import annotations
 
 import json
 
-import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -83,13 +82,11 @@ async def test_a_canary_and_the_version_beside_it_get_the_same_parameters():
     ]
 
 
-def test_an_earlier_release_cannot_decode_a_batch_with_options():
-    earlier = msgspec.msgpack.Decoder(ipc.RowsRequest | ipc.BodyRequest)
-    for batch in (ipc.RowsRequest(1, "", [1], [4], False, 1.0), ipc.BodyRequest(1, "", [4], False, 1.0)):
-        sent = ipc.encode(ipc.with_options(replace(batch, options=b"{}")))
-        assert ipc.decode_request(sent).options == b"{}"
-        with pytest.raises(msgspec.ValidationError):
-            earlier.decode(sent)
+@pytest.mark.parametrize("tag", ["rows-with-options", "bodies-with-options"])
+def test_a_batch_with_options_from_a_gateway_of_0_8_0_is_read(tag):
+    fields = {"id": 1, "rules": "", "kind": "", "rows": [1], "sizes": [4], "tensors": False, "left_s": 1.0}
+    sent = ipc.encode({"type": tag, "apart": True, "options": b"{}", **fields})
+    assert ipc.decode_request(sent).options == b"{}"
 
 
 async def test_mlserver_clients_use_its_versions_names_and_codecs():

@@ -5,7 +5,7 @@ import { State, Bar, Command, following, percent, bytes, count, many, span } fro
 
 const pick = name => { history.replaceState(null, '', `#/machines/${encodeURIComponent(name)}`); dispatchEvent(new HashChangeEvent('hashchange')) }
 
-// A machine that is down, or runs an earlier release, reports no statistics.
+// A machine that is down reports no statistics.
 const Meter = (share, label, warns) => html`<td class="meter">${share === null ? '–' : html`${Bar({ value: share, tone: warns && share > .9 ? 'bad' : '', label })}<span>${percent(share)}</span>`}</td>`
 const shareOf = of => of && of.used / of.total, amount = of => of ? `${bytes(of.used)} of ${bytes(of.total)}` : '–'
 const stateOf = m => m.paused && m.state === 'active' ? 'paused' : m.state

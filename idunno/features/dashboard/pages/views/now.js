@@ -33,7 +33,7 @@ const Stats = part(redraw => {
       ['Job queries per second', 'batch_rate', rate(status.batch_rate), rate, status.queue ? `${count(status.queue)} queued` : 'none queued'],
     ]
     return html`<p class="periods note">${Object.entries(PERIODS).map(([id, text]) => html`<button type="button" aria-pressed=${id === period} .onclick=${() => choose(id)}>Last ${text}</button>`)}
-      ${period === 'recent' && lacks.length > 0 && html`<span>Without the traffic of ${lacks.length > 5 ? many(lacks.length, 'machine') : lacks.join(', ')} (no response, or an earlier release).</span>`}</p>
+      ${period === 'recent' && lacks.length > 0 && html`<span>Without the traffic of ${lacks.length > 5 ? many(lacks.length, 'machine') : lacks.join(', ')} (no response).</span>`}</p>
       <section class="stats" aria-label="Statistics of the last ${last}">${stats.map(([title, field, value, format, note]) => {
       const show = x => x === null || x === undefined ? '–' : format(x)
       return html`<div><h2>${title}</h2><p class="stat">${at === null ? value : show(history[field][at])}</p>

@@ -98,7 +98,7 @@ export const Running = part((redraw, signal) => {
     const settings = owns && settingsAt(`${path}/settings`, `${m.version} ${Math.floor(now / 10)}`)
     return html`<div class="operation">${isApp && Addresses(m, page?.urls)}
       ${page && Traffic({ page })}${Failure(error)}
-      ${page?.lacks.length > 0 && html`<p class="note warn lacks">Without the traffic and processes of ${page.lacks.length > 5 ? many(page.lacks.length, 'machine') : page.lacks.join(', ')} (no response, or an earlier release).</p>`}
+      ${page?.lacks.length > 0 && html`<p class="note warn lacks">Without the traffic and processes of ${page.lacks.length > 5 ? many(page.lacks.length, 'machine') : page.lacks.join(', ')} (no response).</p>`}
       ${incident}
       <div class="tables">${isApp && html`<section class="routes"><h3>Routes</h3>${owns ? page && Routes(page) : Closed('routes')}</section>`}
         <section class="processes"><h3>Processes</h3>${page && Processes(page)}</section>

@@ -49,7 +49,7 @@ def scaled_trees(scaler, table, target):
 
 
 def ask(served, body, kind):
-    (response,) = Process(served.child.model()).ask(BodyRequest(1, kind, [len(body)], False, 1e12, True), body)
+    (response,) = Process(served.child.model()).ask(BodyRequest(1, kind, [len(body)], False, 1e12), body)
     return list(map(json.loads, response.values))
 
 

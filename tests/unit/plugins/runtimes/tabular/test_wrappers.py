@@ -40,7 +40,7 @@ def numbers_of(outputs):
 
 
 def request(served, content, kind):
-    (response,) = Process(served.child.model()).ask(BodyRequest(1, kind, [len(content)], False, 1e12, True), content)
+    (response,) = Process(served.child.model()).ask(BodyRequest(1, kind, [len(content)], False, 1e12), content)
     assert hasattr(response, "values"), response
     assert not response.note
     return list(map(json.loads, response.values))
