@@ -40,13 +40,13 @@ def read_secret(prompt: str, command: str) -> str:
     content = sys.stdin.buffer.read(BYTES_MAX + 1)
     if len(content) > BYTES_MAX:
         raise usage(f"standard input is too long: a secret has at most {BYTES_MAX:,} bytes")
-    not_text = usage("standard input is not text: encode it, for example with `base64`")
+    not_text = "standard input is not text: encode it, for example with `base64`"
     if 0 in content[:2]:  # a random key that begins so would pass for UTF-16
-        raise not_text
+        raise usage(not_text)
     try:
         value = document_text(content)
     except UnicodeDecodeError:
-        raise not_text from None
+        raise usage(not_text) from None
     line = value.removesuffix("\n").removesuffix("\r")
     if "\n" not in line.rstrip():  # as from `echo`
         value = line
