@@ -164,6 +164,8 @@ def _choices(plan: VersionPlan) -> Iterator[str]:
         yield note
     if plan.replicas.note:
         yield plan.replicas.note
+    if plan.replicas.warning:
+        yield f"warning: {plan.replicas.warning}"
 
 
 def _files(plan: VersionPlan) -> Iterator[str]:

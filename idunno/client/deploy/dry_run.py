@@ -239,10 +239,13 @@ def _of_files(request: DeployRequest, found: FoundModel) -> DeployPlan:
     files = {file.name: file.size for file in found.files}
     notes = list(found.notes)
     found = request.reported(replace(found, findings=unsupplied(found.findings, spec.config, model)))
+    warnings = found.warnings
     if (python := found.run_files.requirements.python) != ANY_PYTHON and kind(found.runtime).runs_code:
         notes.append(f"it gets Python {' or '.join(python.allowed)}, because {python.why}")
     if spec.config:
         notes.append(settings_note(model, spec))
     if choice.note:
         notes.append(choice.note)
-    return DeployPlan(found.runtime, files, dict(found.left_out), notes, found.warnings)
+    if choice.warning:
+        warnings.append(choice.warning)
+    return DeployPlan(found.runtime, files, dict(found.left_out), notes, warnings)

@@ -22,6 +22,7 @@ class Choice(NamedTuple):
     replication: str
     counts: WorkerCounts  # for the version's record, so never those of its name
     note: str = ""
+    warning: str = ""
 
 
 def choose(launch: Launch, processes: int, counts: WorkerCounts, *, command: str = "") -> Choice:

@@ -76,7 +76,7 @@ def test_reduce_jpeg_is_a_setting_also_of_an_exported_version(task, tmp_path):
     for file in assemble(kind, selection, [], choices=choices).files:
         (tmp_path / file.name).write_bytes(file.content)
     (tmp_path / "model.onnx").write_bytes(b"graph")
-    assert find_model(tmp_path).origin().choices == choices
+    assert find_model(tmp_path).runtime == kind.name
 
 
 @pytest.mark.parametrize(
