@@ -24,7 +24,7 @@ from idunno.client.files.local_files import check_place, replacing
 from idunno.client.files.transfer import source_of
 from idunno.coordinator.api import TAKE_BACKUP
 from idunno.sdfs.core.api import ListRow
-from tests.support.fake_cluster import FakeCluster
+from tests.support.fake_cluster import HANDLERS, FakeCluster
 
 pytestmark = pytest.mark.real_time
 
@@ -233,7 +233,7 @@ def test_a_node_that_freezes_holds_up_a_backup_for_minutes_not_for_an_hour(
 ) -> None:
     monkeypatch.setattr(backups, "SILENCE_S", 0.1)
     freezes = (TAKE_BACKUP, lambda world, call: asyncio.Event().wait())
-    monkeypatch.setattr("tests.support.fake_cluster.HANDLERS", [freezes])
+    monkeypatch.setattr("tests.support.fake_cluster.HANDLERS", [*HANDLERS, freezes])
 
     async def body(cluster: Cluster) -> None:
         with pytest.raises(Unavailable, match="sent nothing"):

@@ -12,8 +12,8 @@ from tests.support.fake_cluster import node_context
 
 async def test_a_model_with_a_newer_setting_is_not_deployed_before_the_upgrade():
     cluster, here, records = Mock(), AsyncMock(), AsyncMock()
-    cluster.machine.roster.machine_version = 7
-    records.settings.return_value = model_toml.read(b"[image]\nreduce_jpeg = true")
+    cluster.machine.roster.machine_version = 11
+    records.settings.return_value = model_toml.read(b"[image]\nlike_pillow = true")
     trainer = Trainer(
         node_context(id="n1", boot=1, cluster=cluster, peers=Mock(to=lambda node: here)),
         records,
