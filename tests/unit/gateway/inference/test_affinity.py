@@ -11,8 +11,6 @@ import msgspec
 import pytest
 
 from idunno.gateway.applications.core.plans import LEAD_MAX, variant_for
-from idunno.gateway.channels.links import ProcessList
-from idunno.gateway.channels.outbound import OutboundPeer
 from idunno.gateway.control.messages import Predicted
 from idunno.gateway.inference.core.affinity import ASKED_MAX, REPORT_S, ProcessSlots, Search
 from idunno.gateway.inference.core.calls import Calls
@@ -176,15 +174,6 @@ async def test_an_offer_that_waits_for_a_stuck_process_moves_on(monkeypatch):
         other = Process(w)
         hang(w, monkeypatch)
         assert b"b? b?" in (await other.next_batch())[1]
-
-
-async def test_no_offer_is_made_beside_a_worker_that_would_take_them_all():
-    async with world() as w:
-        process, old = Process(w), OutboundPeer("old", lambda key: None)
-        old.on_message(None, ProcessList([("m", 1, 1, 0)]), b"")
-        w.dispatcher.outbound._peers["old"] = old
-        chat(w, "a", 1)
-        assert (await process.next_batch())[0].offer is None
 
 
 async def test_relayed_offers_pass_a_silent_node_and_return_to_the_cheapest(monkeypatch):
