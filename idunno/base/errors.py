@@ -3,15 +3,16 @@
 # Rule 1: there are few classes. Each has a stable code, and says whether the request may have had
 #         an effect. Its message ends with the next step, if there is one. The message may change,
 #         the code may not.
-# Rule 2: an error crosses the wire as (code, text) and arrives as the class that has the code.
+# Rule 2: an error crosses the wire as (code, text, cause), and arrives as the class of its code.
 # Rule 3: a bug is an AssertionError. It is logged with its traceback, and never turned into one of
 #         these on purpose.
-# Rule 4: code decides by an error's class and fields. Only `compat` modules read its message.
+# Rule 4: code decides by an error's class and fields, never by its message (causes/cause.py).
 from __future__ import annotations
 
 from typing import ClassVar, Final, Self
 
-from idunno.base.compat import BAD_ROW, WHEN_GONE
+from idunno.base.causes import previous_release
+from idunno.base.causes.cause import NO_CAUSE, Cause, Why, is_of_environment
 
 
 class IdunnoError(Exception):
@@ -22,14 +23,22 @@ class IdunnoError(Exception):
     may_have_happened: ClassVar[bool] = True  # False only when the request certainly had no effect
     # True: the same request, with the same request id, may be sent again as it is.
     retryable: ClassVar[bool] = False
-    bad_row: tuple[int, str] | None = None  # the position of the row that is to blame, and why
+    cause: Cause = NO_CAUSE
 
     @classmethod
-    def of_row(cls, row: int, reason: str) -> Self:
+    def of_row(cls, row: int, reason: str, kind: str = "") -> Self:
         """The error of a request of several rows, which has failed for this one."""
-        error = cls(BAD_ROW.format(row, reason))
-        error.bad_row = row, reason
-        return error
+        return cls(f"row {row}: {reason}").because(kind, row, reason)
+
+    def because(self, kind: str, row: int = -1, reason: str = "") -> Self:
+        """This error, with a Cause of these fields."""
+        self.cause = Cause(kind, row, reason)
+        return self
+
+    @property
+    def bad_row(self) -> tuple[int, str] | None:
+        """The position of the row that is to blame, and why."""
+        return (self.cause.row, self.cause.reason) if self.cause.row >= 0 else None
 
 
 class InvalidArgument(IdunnoError, ValueError):
@@ -147,8 +156,12 @@ CATCHING_UP: Final = "this node has just started and has not caught up with the 
 """Why a node accepts no credentials and serves no predictions right after it starts."""
 
 WHEN_MOVED: Final = "if all addresses have changed, start each node with `idunno node run --seed OTHER_HOST:PORT`"
-WHEN_LOST: Final = f"{WHEN_MOVED}; {WHEN_GONE}"
+WHEN_LOST: Final = f"{WHEN_MOVED}; if too many voters are lost for good, see `idunno recover`"
 """The last step of a NoQuorum, unless the caller only had too little time."""
+
+
+def quorum_lost(why: str) -> NoQuorum:
+    return NoQuorum(f"{why}; {WHEN_LOST}").because(Why.QUORUM_LOST)
 
 
 class Unavailable(IdunnoError):
@@ -253,8 +266,25 @@ def undecided(error: IdunnoError) -> bool:
     return not error.may_have_happened and not isinstance(error, InvalidArgument)
 
 
-def from_code(code: str, text: str) -> IdunnoError:
+def from_code(code: str, text: str, cause: Cause = NO_CAUSE) -> IdunnoError:
     """The error that was raised elsewhere. An unknown code (of a newer peer) becomes InternalError
     and keeps its name."""
     cls = BY_CODE.get(code)
-    return cls(text) if cls is not None else InternalError(f"{code}: {text}")
+    return (cls(text) if cls is not None else InternalError(f"{code}: {text}")).because(*cause)
+
+
+def received(code: str, text: str, cause: Cause | None) -> IdunnoError:
+    """The error in a message that a peer of 0.8.0 may have written."""
+    return from_code(code, text, cause or previous_release.cause_in(code, text))
+
+
+def kind_of(error: BaseException) -> str:
+    """The kind of cause of an exception in a model's code, or of our error that reports one."""
+    if isinstance(error, IdunnoError):
+        if error.cause.kind or error.__cause__ is None or isinstance(error.__cause__, IdunnoError):
+            return error.cause.kind
+        error = error.__cause__
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    is_environment = isinstance(error, MemoryError) or is_of_environment(f"{type(error).__name__}: {error}")
+    return Why.ENVIRONMENT if is_environment else ""

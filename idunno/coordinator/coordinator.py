@@ -18,7 +18,6 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import (
-    WHEN_LOST,
     Conflict,
     ConnectionLost,
     DeadlineExceeded,
@@ -30,6 +29,7 @@ from idunno.base.errors import (
     PermissionDenied,
     Unavailable,
     Unconfirmed,
+    quorum_lost,
 )
 from idunno.base.ids import Index, NodeId, Term
 from idunno.base.tasks import is_set_within
@@ -291,13 +291,11 @@ class Coordinator:
                 passes = again if isinstance(error, Unconfirmed) else isinstance(error, SAFE_TO_RETRY)
                 attempts.failed(error, passes=passes)
         if attempts.last is None:  # nothing was sent
-            raise NoQuorum(
-                "no leader is known: too few voters are up, or one is being elected; see `idunno status`; " + WHEN_LOST
-            )
+            raise quorum_lost("no leader is known: too few voters are up, or one is being elected; see `idunno status`")
         text = f"{what} did not finish within {timeout_s:g} s: {attempts.last}; see `idunno status`"
         for node in self.machine.roster.nodes():  # consensus knows only their ids
             text = text.replace(node.node, node.name)
-        raise DeadlineExceeded(text) if attempts.unsure else NoQuorum(f"{text}; {WHEN_LOST}")
+        raise DeadlineExceeded(text) if attempts.unsure else quorum_lost(text)
 
     async def _while_led_by[A: msgspec.Struct](self, leader: NodeId, call: Awaitable[A]) -> A:
         """The call's response. Raises ConnectionLost as soon as another node is known to lead,

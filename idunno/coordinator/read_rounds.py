@@ -12,7 +12,6 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from idunno.base.errors import (
-    WHEN_LOST,
     Exhausted,
     IdunnoError,
     InternalError,
@@ -20,6 +19,7 @@ from idunno.base.errors import (
     NotLeader,
     Unavailable,
     Unconfirmed,
+    quorum_lost,
 )
 from idunno.base.ids import Index
 from idunno.base.tasks import end
@@ -58,13 +58,13 @@ class ReadRounds:
         except TimeoutError:
             if isinstance(self._last_error, NoQuorum):
                 # Its text says what to do, and its time means more than the last attempt's.
-                raise NoQuorum(f"no consistent read was possible: {self._last_error}") from None
+                text = f"no consistent read was possible: {self._last_error}"
+                raise NoQuorum(text).because(*self._last_error.cause) from None
             why = str(self._last_error) if self._last_error is not None else "the leader has not responded yet"
             # On a busy machine, less than a round without a response is not a sign of lost voters.
-            step = "give a longer timeout" if self._last_error is None and timeout_s < ROUND_S else WHEN_LOST
-            raise NoQuorum(
-                f"no consistent read was possible within {timeout_s:g} s: {why}; see `idunno status`; {step}"
-            ) from None
+            is_hasty = self._last_error is None and timeout_s < ROUND_S
+            text = f"no consistent read was possible within {timeout_s:g} s: {why}; see `idunno status`"
+            raise (NoQuorum(f"{text}; give a longer timeout") if is_hasty else quorum_lost(text)) from None
 
     @property
     def idle(self) -> bool:

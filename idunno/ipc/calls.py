@@ -7,6 +7,7 @@ from typing import Annotated, Final
 
 import msgspec
 
+from idunno.base.causes.cause import Cause
 from idunno.base.structs import message_decoder
 
 Count = Annotated[int, msgspec.Meta(ge=0)]
@@ -33,6 +34,7 @@ class Failure(msgspec.Struct, frozen=True, gc=False):
     status: Annotated[int, msgspec.Meta(ge=400, le=599)]
     code: str | None = None
     param: str | None = None
+    cause: Cause | None = None  # None: from 0.8.0
 
 
 class Ending(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):

@@ -12,7 +12,10 @@ from typing import Annotated, Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
+from idunno.base.causes.cause import NO_CAUSE, Cause
+from idunno.base.errors import IdunnoError
 from idunno.base.structs import message_decoder
+from idunno.base.text import one_line
 from idunno.models.hosted.web import Headers, WebRequest
 from idunno.models.openai import SlotReport
 
@@ -145,6 +148,12 @@ class Refusal(msgspec.Struct, frozen=True, gc=False):
     request: int
     code: str
     text: str
+    cause: Cause | None = None  # None: from 0.8.0
+
+    @classmethod
+    def of(cls, request: int, error: IdunnoError) -> Refusal:
+        cause = error.cause._replace(reason=one_line(error.cause.reason, characters_max=1000))
+        return cls(request, error.code, one_line(str(error), characters_max=1000), cause)
 
 
 class Output(msgspec.Struct, frozen=True, gc=False):
@@ -184,6 +193,7 @@ class BatchResponse(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """By request: what its client must know of how its file was read."""
     died: str = ""
     """Set by the agent in place of a response: how the process crashed, with its last lines."""
+    died_of: Cause = NO_CAUSE
     apart: bool = False
     """Each request that is not refused has `outputs` of its own, since their types or shapes
     differ."""

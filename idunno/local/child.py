@@ -75,7 +75,8 @@ class _Server:
                     assert model is not None
                     send(self._connection, model.run(data, message))
             except IdunnoError as error:
-                send(self._connection, Failed(error.code, str(error).encode(errors="replace").decode(), error.bad_row))
+                text = str(error).encode(errors="replace").decode()
+                send(self._connection, Failed(error.code, text, error.cause.shortened(len(text))))
 
     def _report(self, now_s: float) -> None:
         if now_s >= self._reported_s + REPORT_S:

@@ -114,9 +114,7 @@ class _Child:
             self.end()
             raise
         if isinstance(response, Failed):
-            error = from_code(response.code, response.text)
-            error.bad_row = response.bad_row
-            raise error
+            raise from_code(response.code, response.text, response.cause)
         return response
 
 

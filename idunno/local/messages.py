@@ -8,6 +8,7 @@ from typing import Final
 
 import msgspec
 
+from idunno.base.causes.cause import Cause
 from idunno.models.results import OutputColumn
 from idunno.models.signature import Signature
 
@@ -50,7 +51,7 @@ class Working(msgspec.Struct, frozen=True, tag=True):
 class Failed(msgspec.Struct, frozen=True, tag=True):
     code: str
     text: str
-    bad_row: tuple[int, str] | None
+    cause: Cause
 
 
 type Message = Load | Loaded | Run | RunResult | Working | Failed

@@ -151,7 +151,7 @@ def _client_error(error: Exception) -> IdunnoError:
     if isinstance(error, Unavailable):  # a reader is not installed: a client would retry in vain
         return InvalidArgument(str(error))
     if isinstance(error, IdunnoError):
-        return error.of_row(*error.bad_row) if error.bad_row else from_code(error.code, str(error))
+        return from_code(error.code, str(error), error.cause)
     if isinstance(error, OSError):
         return DiskFailed(f"the request cannot be read: {error.strerror}")
     if isinstance(error, MemoryError):

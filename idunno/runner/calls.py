@@ -16,7 +16,7 @@ from typing import Any, Final, NoReturn, TypeAlias
 
 import msgspec
 
-from idunno.base.errors import DecodeError, IdunnoError, InvalidArgument, ModelFailed
+from idunno.base.errors import DecodeError, IdunnoError, InvalidArgument, ModelFailed, kind_of
 from idunno.base.text import join_notes, one_line
 from idunno.ipc.calls import Ending, Poll, Progress, decode_opening, decode_poll
 from idunno.ipc.inference import BatchResponse, BodyRequest, CallLoad, Refusal, StreamRequest
@@ -66,8 +66,7 @@ class CallServer(Calls):
         try:
             return self._serve(request, data, began_s)
         except IdunnoError as error:
-            refusal = Refusal(0, error.code, one_line(str(error), characters_max=1000))
-            return BatchResponse(request.id, [0], time.monotonic() - began_s, [refusal]), ()
+            return BatchResponse(request.id, [0], time.monotonic() - began_s, [Refusal.of(0, error)]), ()
         finally:
             self._hurried.clear()
 
@@ -189,7 +188,8 @@ def _predict_in_steps(model: BatchedModel, chosen: options.Options, call: Call) 
     count = len(rows.rows)
 
     def fail(row: int, error: IdunnoError) -> NoReturn:
-        raise ApiError(str(row_error(ModelFailed, str(error), row, count)), status_of(error)) from error
+        of_row = row_error(ModelFailed, str(error), row, count, kind_of(error))
+        raise ApiError(str(of_row), status_of(error)).because(*of_row.cause) from error
 
     if step is not None and model.signature.streams and count == 1:
         try:

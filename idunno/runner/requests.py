@@ -14,7 +14,15 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
 
-from idunno.base.errors import DeadlineExceeded, InvalidArgument, ModelFailed, RowsInteract, TooLarge, from_code
+from idunno.base.errors import (
+    DeadlineExceeded,
+    InvalidArgument,
+    ModelFailed,
+    RowsInteract,
+    TooLarge,
+    from_code,
+    kind_of,
+)
 from idunno.inputs.tensors.feeds import Group
 from idunno.ipc.activity import Activity
 from idunno.ipc.chunk_size import ChunkSize
@@ -49,7 +57,7 @@ from idunno.runner.encoders.stages import StageEncoder
 from idunno.runner.encoders.tensors import TensorEncoder
 from idunno.runner.health.batches import BatchWatch
 from idunno.runner.health.streaks import Streaks
-from idunno.runner.interface.model import CallContext, Expired, Observer, Resized, Results, Unit
+from idunno.runner.interface.model import CallContext, Expired, Observer, Rejected, Resized, Results, Unit
 from idunno.runner.interface.outputs import Columns
 from idunno.runner.jobs.time_slicer import CHUNK_S
 from idunno.runner.packed_rows import PackedRowReader
@@ -102,7 +110,7 @@ class RequestHandler:
         if type(message) is StreamRequest:
             response, data = self._calls.serve(message, packet.data)
         elif type(message) is WebStep:
-            refusal = Refusal(0, InvalidArgument.code, "this version of the model is not a web app")
+            refusal = Refusal.of(0, InvalidArgument("this version of the model is not a web app"))
             response, data = BatchResponse(message.id, [], 0.0, [refusal], web=WebEvent()), ()
         else:
             response, data = self._run_batch(message, packet.data, began_s)
@@ -309,7 +317,7 @@ class _BatchRun:
             is_divisible = batch.rows[0] > 1
             batch.fail_all(TooLarge(f"{error}: {SIZE_HINT}") if is_divisible else DeadlineExceeded(str(error)))
         except ModelFailed as error:
-            batch.fail_all(ModelFailed(str(error)))
+            batch.fail_all(ModelFailed(str(error)).because(kind_of(error)))
         return [], []
 
     def _each_request(self, batch: Batch) -> Encoded:
@@ -341,7 +349,7 @@ class _BatchRun:
             self._run_all(batch, encoder.add)
             return encoder.finish()
         except (DeadlineExceeded, ModelFailed) as error:  # the latest deadline has passed, or no row is to blame
-            batch.fail_all(from_code(error.code, str(error)))
+            batch.fail_all(from_code(error.code, str(error)).because(kind_of(error)))
         except Resized as resized:  # only of a request that runs whole
             batch.rows[0], batch.notes[0] = resized.count, str(resized)
             if resized.count <= ROWS_MAX and len(batch.groups) == 1:
@@ -367,7 +375,7 @@ class _BatchRun:
         except ModelFailed as error:  # one request may have most of the rows: retry each request alone
             each = list(merging.by_request(rows, positions, list(map(batch.request_of, positions))))
             if len(each) == 1:
-                batch.errors.setdefault(batch.request_of(positions[0]), ModelFailed(str(error)))
+                batch.errors.setdefault(batch.request_of(positions[0]), ModelFailed(str(error)).because(kind_of(error)))
             for some, their_positions in each if len(each) > 1 else ():
                 self._run(some, their_positions, batch, add)
             return
@@ -377,7 +385,8 @@ class _BatchRun:
                 if self.context.row_errors:
                     batch.row_errors[positions[row]] = bad
                 else:
-                    batch.fail_request(positions[row], ModelFailed, bad.error)
+                    kind = bad.kind if isinstance(bad, Rejected) else ""
+                    batch.fail_request(positions[row], ModelFailed, bad.error, kind)
             positions = [position for row, position in enumerate(positions) if row not in results.errors]
         if positions:
             add(positions, results.columns)

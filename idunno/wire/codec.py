@@ -9,7 +9,8 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
-from idunno.base.errors import DecodeError, IdunnoError, from_code
+from idunno.base.causes.cause import Cause
+from idunno.base.errors import DecodeError, IdunnoError, received
 from idunno.base.version import VERSION
 from idunno.wire.calls import BODY_BYTES_MAX, Role
 
@@ -40,6 +41,7 @@ class ErrorHead(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     code: str
     text: str
+    cause: Cause | None = None  # None: from 0.8.0
 
 
 class Greeting(msgspec.Struct, frozen=True):
@@ -96,10 +98,11 @@ def encode_request(
 def encode_error(error: IdunnoError) -> bytes:
     # A lone surrogate in a name must not break the response.
     text = str(error).encode("utf-8", "replace").decode()
-    return encode(ErrorHead(error.code, text[:_ERROR_TEXT_MAX]))
+    return encode(ErrorHead(error.code, text[:_ERROR_TEXT_MAX], error.cause.shortened(_ERROR_TEXT_MAX)))
 
 
 def decode_error(data: bytes) -> IdunnoError:
     """The error that the other side raised. Raises DecodeError."""
     head = decode(data, ErrorHead)
-    return from_code(head.code[:_ERROR_TEXT_MAX], head.text[:_ERROR_TEXT_MAX])
+    cause = head.cause and head.cause.shortened(_ERROR_TEXT_MAX)
+    return received(head.code[:_ERROR_TEXT_MAX], head.text[:_ERROR_TEXT_MAX], cause)

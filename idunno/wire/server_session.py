@@ -17,6 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
+from idunno.base.causes.cause import Why
 from idunno.base.disk import Buffer
 from idunno.base.errors import (
     Cancelled,
@@ -327,8 +328,10 @@ class Serving:
                 "handler failed", extra={"method": call.method.name, "story": story, "actor": call.actor.name}
             )
             node = self._dispatch.name
-            text = f"internal error {story}; for the details, see the log of node {node}"
-            self._fail(call, InternalError(f"restart node {node}: {REPLACED}" if is_replaced() else text))
+            if is_replaced():
+                self._fail(call, InternalError(f"restart node {node}: {REPLACED}").because(Why.RELEASE_REPLACED))
+            else:
+                self._fail(call, InternalError(f"internal error {story}; for the details, see the log of node {node}"))
         finally:
             self._end(call)
 

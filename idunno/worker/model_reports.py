@@ -57,6 +57,7 @@ class ModelReports:
             setup.replay,
             host.error_recurs,
             host.lacks_python,
+            host.error_cause,
         )
         try:
             async with self._reporting:

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, Final, Unpack
 
 import click
 
-from idunno.base.compat import batch_rejection_in
 from idunno.base.errors import IdunnoError, InvalidArgument, NotFound
 from idunno.cli.common import owners, render
 from idunno.cli.common.command_offer import offering_command, run_for_deploy
@@ -40,6 +39,7 @@ from idunno.cli.common.running import LossPrompt, connect, note, result, usage, 
 from idunno.cli.common.wait_reason import WaitReason
 from idunno.cli.common.web_urls import WebUrls, web_urls
 from idunno.features.canary.cli import NO_RULE, check_rule
+from idunno.models.batching import Reason
 
 if TYPE_CHECKING:
     from idunno.cli.common.bar import Bar
@@ -439,10 +439,11 @@ async def _note_dropped_reference(cluster: Cluster, name: str, version: int) -> 
 
 def _untried(info: ModelInfo, signature: Signature) -> str:
     """The note on a version whose warm-up with synthetic inputs failed; "" for others."""
-    if not signature.batching.is_untried:
+    policy = signature.batching
+    if not policy.is_untried:
         return ""
-    why = signature.batching.explanation.partition(": ")[2]
-    reason = batch_rejection_in(why)
+    why = "the first process that loaded the model died" if policy.reason is Reason.LOAD_CRASHED else policy.detail
+    reason = policy.detail if policy.reason is Reason.REJECTED else ""
     prefix = ""
     if any(error in reason for error in _ERRORS_OF_THE_MODEL):
         prefix = "warning: "

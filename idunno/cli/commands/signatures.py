@@ -53,8 +53,8 @@ from idunno.models.hosted.needs import CPU, Needs
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import BUILT_IN, kind
 from idunno.models.signature import COMPILED, DEFAULT, IMAGE, ImagePreprocessing, TensorSpec, call_timeout_s
-from idunno.planner.compat import stored_findings
 from idunno.planner.runs.supplied import unsupplied
+from idunno.planner.stored_findings import stored_findings
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion, StoredModel
 from idunno.scheduler.api.calls import ModelInfo
 

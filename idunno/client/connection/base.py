@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 
-from idunno.base.compat import is_quorum_lost
+from idunno.base.causes.cause import Why
 from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, Incompatible, NoQuorum
 from idunno.coordinator.api import STATUS, UPGRADE_CHECK, Status, Upgrade
 from idunno.scheduler.api.applications import HEAR_S, SPREAD_NEWS
@@ -159,6 +159,6 @@ class Base:
         except DeadlineExceeded:
             return None  # a poll changes nothing, and the session retried it until the deadline
         except NoQuorum as error:
-            if is_quorum_lost(error):
+            if error.cause.kind == Why.QUORUM_LOST:
                 raise
             return None  # only the caller's own time has run out, during the last read

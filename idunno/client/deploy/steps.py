@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import AsyncExitStack
 from dataclasses import replace
 
-from idunno.base.compat import unanswered_replay_in
+from idunno.base.causes.cause import Why
 from idunno.base.errors import ModelFailed
 from idunno.client.connection.base import DEPLOY_S, Base
 from idunno.client.deploy.announcing import Forewarning, announce_plan
@@ -35,10 +35,11 @@ async def run_deploy(client: Base, request: DeployRequest, listener: Listener) -
     try:
         return await _attempt(client, request, listener)
     except ModelFailed as error:
-        if not (request.must_answer and (why := unanswered_replay_in(error))):
+        if not (request.must_answer and error.cause.kind == Why.UNANSWERED_REPLAY):
             raise
+        how = error.cause.reason
     with listener.pausing():
-        client._confirm(f"break what works now ({why})", yes=False, refusal=ModelFailed)
+        client._confirm(f"break what works now (the new version {how})", yes=False, refusal=ModelFailed)
     return await _attempt(client, replace(request, yes=True), listener)
 
 

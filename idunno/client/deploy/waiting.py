@@ -9,6 +9,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from idunno.base.causes.cause import Why
 from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, ModelFailed, NotFound
 from idunno.client.connection.base import POLL_PAUSE_S, Base, Deadline
 from idunno.client.deploy.early.starting import StartWatch
@@ -35,7 +36,7 @@ from idunno.models.known.credentials import redacted
 from idunno.models.known.pythons import SUPPORTED
 from idunno.planner.runs.options import ProjectOptions
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
-from idunno.scheduler.api.calls import GET_MODEL, ByModel, DeployModel, GetModel, ModelInfo
+from idunno.scheduler.api.calls import GET_MODEL, ByModel, DeployModel, GetModel, ModelInfo, unanswered_replay
 from idunno.scheduler.api.setup import TRY_LOAD
 
 if TYPE_CHECKING:
@@ -82,7 +83,7 @@ async def await_version(
 
 async def _add_causes(client: Base, model: str, version: int, error: ModelFailed, listener: Listener) -> None:
     """The error's notes have the end of the log, whose refusals are not repeated."""
-    refusals, causes = await failure_of(client, model, version, error)
+    refusals, causes = await failure_of(client, model, version)
     with_findings(error, *refusals, *causes)
     shown = "\n".join(getattr(error, "__notes__", ()))
     for refusal in refusals:
@@ -116,6 +117,8 @@ async def until_deployed(
         if info.state == "failed":
             why = shortened(_why(info), FAILURE_CHARS)
             error = ModelFailed(f"{info.model} version {version} failed: {why}; correct that and deploy it again")
+            if how := unanswered_replay(info):
+                error.because(Why.UNANSWERED_REPLAY, reason=how)
             if printed := await last_output(client, info.model, version):
                 error.add_note(printed)
             raise error

@@ -15,7 +15,7 @@ from typing import IO, TYPE_CHECKING, Any, Protocol
 
 import msgspec
 
-from idunno.base.compat import batch_rejection_in, with_bad_row
+from idunno.base.causes.cause import Cause, Why
 from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, ModelFailed, NotFound, TooLarge
 from idunno.client.connection.base import TRANSFER_S
 from idunno.client.engines.requests import Plan, send
@@ -172,8 +172,7 @@ def _hosts() -> Any:
 
 
 def predictor_error(error: IdunnoError, *, wants_search: bool) -> IdunnoError:
-    """The error of a predictor's request, with its row. A rejected batch that names no row counts
+    """The error of a predictor's request. A rejected batch that names no row counts
     as too large, so that its halves are searched."""
-    error = with_bad_row(error)
-    is_unsearched = wants_search and not error.bad_row and batch_rejection_in(str(error))
+    is_unsearched = wants_search and error.cause == Cause(Why.BATCH_REJECTED)
     return TooLarge(str(error)) if is_unsearched else error

@@ -425,7 +425,8 @@ def _store_without_workers(machine: MachineState, record: ModelRecord) -> None:
     if is_unproven and record.state == "failed":  # its deploy has reported that, so it must not serve later
         machine.registry.update(new)
     else:
-        machine.registry.put(replace(new, reason="", failures=(), failure_is_final=False), machine.roster.name)
+        new = replace(new, reason="", failures=(), failure_is_final=False, failure_cause=None)
+        machine.registry.put(new, machine.roster.name)
 
 
 # -- applications ----------------------------------------------------------------------------------

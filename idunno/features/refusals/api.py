@@ -32,7 +32,7 @@ class SandboxReport(msgspec.Struct, frozen=True):
     silent: list[str] = []  # the model's workers that are slow or down
     closed_links: list[str] = []  # why its links, or those to it, lead nowhere
     has_unused_links: bool = False  # its serving version has no container
-    has_causes: bool = False  # False: a node did not respond, so they may be only in the deploy's error
+    has_causes: bool = False  # without it, a client of 0.8.0 looks for causes in the error's text
     may_have_files: bool = False  # it is a web app, or has a volume, and is not ephemeral
 
 

@@ -21,8 +21,8 @@ from idunno.models.hosted.changed_files import how_to_keep, listed, volumes_for
 from idunno.models.hosted.config import NO_CONFIG, ModelConfig, joined
 from idunno.models.hosted.link_advice import unused_links
 from idunno.models.kinds.launch import RUNSERVER, Launch, Start
-from idunno.planner.compat import causes_in, refusal_findings, stored_findings
 from idunno.planner.runs.options import ProjectOptions, recorded_options
+from idunno.planner.stored_findings import stored_findings
 
 log = logging.getLogger("idunno.client")
 
@@ -34,18 +34,16 @@ async def refusals_of(client: Base, model: str, version: int) -> list[Finding]:
     return _refusals(await _report(client, model), version)
 
 
-async def failure_of(client: Base, model: str, version: int, error: Exception) -> tuple[list[Finding], list[Finding]]:
-    """The refusals of a version whose deploy has failed, and the causes of that error."""
+async def failure_of(client: Base, model: str, version: int) -> tuple[list[Finding], list[Finding]]:
+    """The refusals of a version whose deploy has failed, and the causes of the failure."""
     found = await _report(client, model)
     causes = [cause for report in found.versions if report.version == version for cause in report.causes]
-    if not (causes or found.has_causes):
-        causes = causes_in(str(error))
     return _refusals(found, version), causes
 
 
 def _refusals(found: SandboxReport, version: int) -> list[Finding]:
     report = next((one for one in found.versions if one.version == version), VersionReport(version))
-    return [*map(Finding.plain, found.closed_links), *refusal_findings(report.refusals, report.findings)]
+    return [*map(Finding.plain, found.closed_links), *report.findings]
 
 
 async def changed_files(client: Base, model: str) -> tuple[list[VersionReport], list[str]]:
@@ -65,7 +63,7 @@ async def sandbox_warnings(client: Base, model: str, version: int) -> list[Findi
     if found.has_unused_links:
         warnings.append(Finding.outside_container(Gain.LINKS, unused_links(model)))
     for report in found.versions:
-        refusals = refusal_findings(report.refusals, report.findings)
+        refusals = report.findings
         if report.version == version:
             warnings += refusals
         elif report.version > version:

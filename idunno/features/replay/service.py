@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from idunno.base.compat import ANSWERS_NONE, STRICT_REFUSAL
+from idunno.base.causes.cause import Why
 from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
 from idunno.base.text import one_line
@@ -291,9 +291,10 @@ class Replayer:
         if self._errors[SANDBOX] and fails_all(result):
             raise VersionRefused(f"it {in_words(result)}: see `idunno docs sandbox`")
         if self._version.strict and not result.passed:
-            raise VersionRefused(f"--{STRICT_REFUSAL}: it {in_words(result)}")
+            raise VersionRefused(f"--strict refuses it: it {in_words(result)}").because(Why.STRICT_REPLAY)
         if self._version.must_answer and breaks_callers(result):
-            raise VersionRefused(f"it {in_words(result)}{ANSWERS_NONE}")
+            how = in_words(result)
+            raise VersionRefused(f"it {how}, so it does not take over").because(Why.UNANSWERED_REPLAY, reason=how)
         return api.encode(result)
 
     def _called_instead(self, new: Signature | None) -> str:

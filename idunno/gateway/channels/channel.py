@@ -20,6 +20,7 @@ from typing import Final, Protocol
 
 import msgspec
 
+from idunno.base.causes.cause import NO_CAUSE, Cause
 from idunno.base.errors import (
     Conflict,
     DeadlineExceeded,
@@ -31,9 +32,9 @@ from idunno.base.errors import (
     ModelFailed,
     TooLarge,
     from_code,
+    received,
 )
 from idunno.base.safe_logs import kind_of
-from idunno.gateway import compat
 from idunno.gateway.channels.links import DATA_BYTES_MAX, HEAD_BYTES_MAX
 from idunno.gateway.channels.web_steps import WebSteps
 from idunno.gateway.control.messages import Predict, Predicted
@@ -103,15 +104,15 @@ class RelayedRequest(InferenceRequest):
         self._reply(Predicted(self._number, response, process=self.trip.process if self.trip else 0), [data])
 
     def failed(self, error: IdunnoError) -> None:
-        self._reply(Predicted(self._number, code=error.code, text=str(error), is_unsent=self.trip is None), ())
+        self._reply(Predicted.of_error(self._number, error, is_unsent=self.trip is None), ())
 
     def decline(self, cost: Cost) -> None:
         self.finished = True
         self._reply(Predicted(self._number, again=True, cost=cost), ())
 
-    def on_death(self, reason: str) -> None:
+    def on_death(self, reason: str, cause: Cause) -> None:
         """The process died. The sender knows the requests, and retries each alone."""
-        self._reply(Predicted(self._number, died=True, text=reason), ())
+        self._reply(Predicted(self._number, died=True, text=reason, cause=cause), ())
 
 
 class ChannelOwner(Protocol):
@@ -149,7 +150,7 @@ class Channel:
         self.key, self.latency = key, latency or LatencyTracker()
         self.in_flight: list[InferenceRequest] = []
         self.rows = 0  # in the last batch; a file counts as one row
-        self.crash_reason = ""  # how its process last died, if known
+        self.crash_reason, self.crash_cause = "", NO_CAUSE  # how its process last died, if known
         self.is_stuck = False
         self._is_timed = True  # else its round trip includes a load, and says nothing about the next
         self._is_retried = False  # its requests are being retried elsewhere
@@ -321,7 +322,8 @@ class LocalChannel(Channel):
                 if packet.descriptors:
                     close_all(packet.descriptors)
                 response = decode_response(packet.head)
-                self.crash_reason, self._last_begun = response.died[:1000], response.last_begun
+                self.crash_reason, self.crash_cause = response.died[:1000], response.died_of
+                self._last_begun = response.last_begun
                 if response.web is not None:
                     self._on_web_response(response, packet.head, bytes(packet.data))
                 elif response.id == self._batch_id and self.in_flight:  # else it is for a gateway that has ended
@@ -487,7 +489,7 @@ def _split_response(response: BatchResponse, data: bytes, count: int, version: i
             outcomes[request] = msgspec.structs.replace(outputs, note=note)
     for refusal in response.refused:
         code = refusal.code if refusal.code in PROCESS_ERROR_CODES else ModelFailed.code
-        outcomes[refusal.request] = compat.received_error(code, refusal.text)
+        outcomes[refusal.request] = received(code, refusal.text, refusal.cause)
     return outcomes
 
 

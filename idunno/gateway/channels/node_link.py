@@ -203,6 +203,6 @@ def accept_batch(
     try:
         batch = decode_request(predict.batch)
     except DecodeError as error:
-        reply(Predicted(predict.id, code=error.code, text=str(error)), ())
+        reply(Predicted.of_error(predict.id, error), ())
         return
     submit(RelayedRequest(predict, Relayed(batch, data), client, now + min(batch.left_s, DEADLINE_MAX_S), reply))

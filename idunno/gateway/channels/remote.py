@@ -7,8 +7,8 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.errors import ConnectionLost, DecodeError, Exhausted, NotFound, NotReady, Unavailable
-from idunno.gateway import compat
+from idunno.base.causes import previous_release
+from idunno.base.errors import ConnectionLost, DecodeError, Exhausted, NotFound, NotReady, Unavailable, received
 from idunno.gateway.channels.channel import Channel, ChannelOwner
 from idunno.gateway.control.messages import Predicted
 from idunno.gateway.inference.core.calls import StepRequest
@@ -66,7 +66,7 @@ class RemoteChannel(Channel):
         """Handle the other side's response."""
         choice, now = self.choice, self._owner.clock()
         self._trip.worker, self._trip.process = predicted.worker or self._trip.worker, predicted.process
-        error = compat.received_error(predicted.code, predicted.text) if predicted.code else None
+        error = received(predicted.code, predicted.text, predicted.cause) if predicted.code else None
         refusal = error if isinstance(error, REFUSALS) and not self.is_pinned else None
         if choice.is_relayed and not self.is_pinned:
             self._replicas.on_relayed(choice, refusal, now)
@@ -77,6 +77,7 @@ class RemoteChannel(Channel):
             step.search.on_declined(choice.replica.node, predicted.cost)
         if predicted.died:
             self.crash_reason = predicted.text
+            self.crash_cause = predicted.cause or previous_release.cause_in("", predicted.text)
             self._owner.on_death(self, self._clear_batch())
         elif (predicted.again or refusal is not None) and not predicted.is_unsent and self._is_lost(step):
             why = f"node {choice.replica.node} has stopped, or cannot be reached"

@@ -9,6 +9,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from idunno.base.causes.cause import NO_CAUSE, Cause
+from idunno.base.errors import IdunnoError
 from idunno.base.ids import parse_address
 from idunno.base.structs import message_decoder
 from idunno.features.canary.core.pairs import Sample
@@ -375,6 +377,7 @@ class RpcResponse(msgspec.Struct, frozen=True, tag="application-answered"):
     stats: ApplicationStats | None = msgspec.field(default=None, name="figures")
     code: str = ""
     text: str = ""
+    cause: Cause = NO_CAUSE
     pairs: Sample | None = None
 
 
@@ -435,6 +438,12 @@ class Predicted(msgspec.Struct, frozen=True, tag="predicted"):
     """With `again`: the node declines the batch's offer."""
     is_unsent: bool = False
     """With `code`: the batch has certainly not reached a process."""
+    cause: Cause | None = None
+    """With `code` or `died`. None: from 0.8.0."""
+
+    @classmethod
+    def of_error(cls, number: int, error: IdunnoError, *, is_unsent: bool = False) -> Predicted:
+        return cls(number, code=error.code, text=str(error), is_unsent=is_unsent, cause=error.cause)
 
 
 type FromNode = (

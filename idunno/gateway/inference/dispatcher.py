@@ -23,8 +23,8 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
+from idunno.base.causes.cause import Why
 from idunno.base.errors import Conflict, IdunnoError, ModelFailed, NotFound, NotReady, Unavailable
-from idunno.gateway import compat
 from idunno.gateway.channels.channel import Channel, LocalChannel, RelayedRequest, finish
 from idunno.gateway.channels.inbound import InboundPeers
 from idunno.gateway.channels.links import ProcessList
@@ -316,11 +316,11 @@ class Dispatcher:
             request.failed_attempts += 1
             if isinstance(request, RelayedRequest):
                 request.finished = True
-                request.on_death(reason)
+                request.on_death(reason, channel.crash_cause)
             elif request.web_step is not None:
                 how = without_lines(reason) or "it died"
                 finish(request, AppLost(f"the app's process has ended: {how}; see `idunno logs --model {model}`"))
-            elif request.failed_attempts == len(requests) == 1 and compat.was_killed_at_timeout(reason):
+            elif request.failed_attempts == len(requests) == 1 and channel.crash_cause.kind == Why.KILLED_AT_TIMEOUT:
                 # A retry would time out too.
                 finish(request, ModelFailed(f"model {model} was stopped{_crash_note(reason, request)}"))
             elif request.pin is not None:

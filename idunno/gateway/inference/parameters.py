@@ -10,7 +10,6 @@ import msgspec
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import join_notes
-from idunno.gateway import compat
 from idunno.gateway.inference.core import parameters
 from idunno.gateway.inference.core.parameters import Declared, declared_by
 from idunno.gateway.inference.core.request import Body, ModelRoute, PackedRows
@@ -18,6 +17,7 @@ from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.models import envelopes, request_fields
 from idunno.models.parameters import CONTRIBUTIONS, declares_contributions, wants_contributions
 from idunno.models.signature import Signature
+from idunno.models.stored_signatures import may_lack_parameters
 
 QUERY_FIELDS_MAX: Final = 1_000
 _OF_ENCODERS: Final = (
@@ -69,7 +69,7 @@ def asks_contributions(route: ModelRoute, target: bytes, body: bytes) -> bool:
     """Whether a request wants those that idunno adds, and not a model's own parameter of that name.
     Raises InvalidArgument, TooLarge."""
     signature = route.signature
-    if signature is None or declares_contributions(signature) or compat.may_lack_parameters(signature):
+    if signature is None or declares_contributions(signature) or may_lack_parameters(signature):
         return False
     given = of_query(target) if b"?" in target else {}
     if CONTRIBUTIONS.encode() in body and (found := envelopes.split(body, signature, ())):

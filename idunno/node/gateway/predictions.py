@@ -67,7 +67,7 @@ class GatewayRpcs:
             if is_open:
                 self._gateway.control_rpc(RpcControl(request.id, cancel=True))
         if response.code:
-            raise from_code(response.code, response.text)
+            raise from_code(response.code, response.text, response.cause)
         return response, data
 
     async def _first_response(self, responses: asyncio.Queue[tuple[RpcResponse, bytes]]) -> tuple[RpcResponse, bytes]:

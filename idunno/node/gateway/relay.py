@@ -54,7 +54,7 @@ class Relay:
         """Relay a batch of the gateway."""
         if self._in_flight[batch.to] >= RELAYED_MAX:
             why = "this node cannot relay more requests"
-            self._gateway.respond(Predicted(batch.id, code=Exhausted.code, text=why, is_unsent=True), b"")
+            self._gateway.respond(Predicted.of_error(batch.id, Exhausted(why), is_unsent=True), b"")
             return
         self._in_flight[batch.to] += 1
         self._tasks.begin(self._relay(batch, data), "relayed batch")
@@ -65,10 +65,10 @@ class Relay:
         try:
             predicted, data = await self._call(batch, data)
         except IdunnoError as error:
-            predicted, data = Predicted(batch.id, code=error.code, text=str(error)), b""
+            predicted, data = Predicted.of_error(batch.id, error), b""
         except Exception:  # without a response, the gateway's channel would stay busy for ever
             log.exception("relaying a batch failed", extra={"model": batch.model})
-            predicted, data = Predicted(batch.id, code=InternalError.code, text=INTERNAL_ERROR), b""
+            predicted, data = Predicted.of_error(batch.id, InternalError(INTERNAL_ERROR)), b""
         finally:
             self._in_flight[batch.to] -= 1
         self._gateway.respond(msgspec.structs.replace(predicted, id=batch.id), data)
@@ -94,7 +94,7 @@ class Relay:
         except (NotReady, Unavailable, Exhausted, Unconfirmed) as error:
             if batch.node:
                 raise Unavailable(f"node {batch.node}, which served this stream, is unavailable: {error}") from error
-            return Predicted(batch.id, code=error.code, text=str(error), is_unsent=not is_sent), b""
+            return Predicted.of_error(batch.id, error, is_unsent=not is_sent), b""
 
     def _has_volume(self, batch: Predict) -> bool:
         """Such a batch waits for its node's restart. It must not be in flight when the gateway or
@@ -110,7 +110,7 @@ class Relay:
         except (NotReady, Exhausted) as error:
             if batch.node:
                 raise
-            return Predicted(batch.id, code=error.code, text=str(error), is_unsent=True)
+            return Predicted.of_error(batch.id, error, is_unsent=True)
         await send_all(call.send, data)
         return predicted
 

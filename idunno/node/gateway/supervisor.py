@@ -22,6 +22,7 @@ from typing import Final
 
 import msgspec
 
+from idunno.base.causes.cause import Why
 from idunno.base.errors import CATCHING_UP, DeadlineExceeded, DecodeError, Exhausted, NotReady, Unavailable
 from idunno.base.ids import Index
 from idunno.base.os_errors import reason
@@ -303,7 +304,8 @@ class GatewaySupervisor:
             async with asyncio.timeout(timeout_s):
                 return await future
         except TimeoutError:
-            raise DeadlineExceeded(f"the request timed out waiting for model {model}") from None
+            error = DeadlineExceeded(f"the request timed out waiting for model {model}")
+            raise error.because(Why.REQUEST_TIMED_OUT) from None
         finally:
             self._pending_batches.pop(number, None)
 

@@ -49,6 +49,7 @@ def model(viewer: Viewer, info: ModelInfo) -> ModelInfo:
         replicas=[replace(replica, error="") for replica in info.replicas],
         failures=[],
         replay=None,
+        unanswered="",
         source="",
     )
 

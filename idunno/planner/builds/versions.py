@@ -36,11 +36,11 @@ from idunno.models.known.credentials import redacted
 from idunno.planner.builds.build import Build
 from idunno.planner.builds.launches import ContainerStart, expected_config
 from idunno.planner.builds.plans import ContainerPlan
-from idunno.planner.compat import stored_findings
 from idunno.planner.needs.route_words import route_words
 from idunno.planner.projects.differences import left_out_env_file
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.runs.supplied import names_in
+from idunno.planner.stored_findings import stored_findings
 
 
 def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint: str = "") -> FoundModel:

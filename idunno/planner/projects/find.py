@@ -36,7 +36,6 @@ from idunno.models.kinds.repositories import Choices
 from idunno.models.kinds.run_files import RunFiles
 from idunno.models.kinds.usage import is_model_file, modules_of, used_files
 from idunno.models.known.credential_files import ENV_FILE, ENV_TEMPLATE
-from idunno.planner.compat import stored_findings
 from idunno.planner.packages import own_python
 from idunno.planner.packages.choosing import LISTS, Packages, packages_of
 from idunno.planner.packages.selection import DEVELOPMENT
@@ -53,6 +52,7 @@ from idunno.planner.projects.services import folder_for
 from idunno.planner.projects.web_app import web_version
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.runs.supplied import names_in
+from idunno.planner.stored_findings import stored_findings
 
 _PACKAGED: Final = (WITH_OWN_STEPS | {"sparkml"}) - {"python"}
 

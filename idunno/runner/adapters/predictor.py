@@ -101,7 +101,7 @@ class PredictorModel(Model):
         try:
             return Results(self._columns(rows, context))
         except RowsRejected as error:
-            raise BatchRejected(rows.count, str(error), rows=error.reasons) from error
+            raise BatchRejected(rows.count, str(error), rows=error.reasons).due_to(error) from error
         except UnencodableOutput as error:
             raise OutputRejected(rows.count, str(error)) from error
         finally:

@@ -124,7 +124,7 @@ class BatchedModel(Model):
             self._check_resized(rows, context, error)
             if self._takes_only_one(rows, context):
                 advice = "to give it one row at a time, set batch = false in model.toml"
-                raise BatchRejected(rows.count, f"{error.reason}; {advice}") from error
+                raise BatchRejected(rows.count, f"{error.reason}; {advice}").due_to(error) from error
             raise
         is_due = context.unit is Unit.ONE_CALL or (
             self._orders_passed < PASSES_NEEDED and time.perf_counter() - began_s < SLOW_S

@@ -48,7 +48,7 @@ def call_raw(model: Model, rows: Group, context: CallContext) -> Columns:
         raise
     except (Exception, SystemExit) as error:
         model.on_error(error)
-        raise BatchRejected(rows.count, model.explain(error, given, context)) from error
+        raise BatchRejected(rows.count, model.explain(error, given, context)).due_to(error) from error
 
 
 def with_contributions(model: Model, rows: Group, context: CallContext, columns: Columns) -> Columns:
@@ -60,7 +60,8 @@ def with_contributions(model: Model, rows: Group, context: CallContext, columns:
     try:
         found = model.contributions(given, context)
     except Exception as error:
-        raise BatchRejected(rows.count, f"no contributions: {model.explain(error, given, context)}") from error
+        why = f"no contributions: {model.explain(error, given, context)}"
+        raise BatchRejected(rows.count, why).due_to(error) from error
     if not context.top_k:
         return columns | contributions.as_tensors(found)
     named = {name or "output": column for name, column in columns.items()}

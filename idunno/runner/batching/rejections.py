@@ -17,6 +17,7 @@ from typing import Any, Final
 
 import numpy as np
 
+from idunno.base.causes.cause import Why
 from idunno.base.text import one_line
 from idunno.inputs.common.rows import Array
 from idunno.inputs.tables.frames import Frame
@@ -99,7 +100,7 @@ class _Search:
             self._reject(part, _row_error(error))
         elif named := [at for at in error.rows if at in range(len(part))]:
             for at in named:
-                self._reject(part[at : at + 1], _rejected(error.rows[at]))
+                self._reject(part[at : at + 1], _rejected(error, error.rows[at]))
             self._todo.append(part)
         else:
             self._todo += [part[len(part) // 2 :], part[: len(part) // 2]]
@@ -163,8 +164,9 @@ def is_oom(reason: str) -> bool:
 def _row_error(error: BatchRejected) -> Rejected:
     if isinstance(error, OutputRejected):
         return Rejected(one_line(error.reason), error.reason, for_output=True)
-    return _rejected(error.reason, not error.rows and is_oom(error.reason))
+    return _rejected(error, error.reason, not error.rows and is_oom(error.reason))
 
 
-def _rejected(reason: str, lacks_memory: bool = False) -> Rejected:
-    return Rejected(one_line(f"the model rejects this row: {reason}"), reason, lacks_memory)
+def _rejected(batch: BatchRejected, reason: str, lacks_memory: bool = False) -> Rejected:
+    kind = "" if batch.cause.kind == Why.BATCH_REJECTED else batch.cause.kind
+    return Rejected(one_line(f"the model rejects this row: {reason}"), reason, lacks_memory, kind=kind)

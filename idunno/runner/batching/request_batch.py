@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import IdunnoError
-from idunno.base.text import join_notes, one_line
+from idunno.base.text import join_notes
 from idunno.inputs.common.rows import Bad
 from idunno.ipc.inference import BatchResponse, Output, Refusal
 from idunno.runner.batching.merging import Groups
@@ -34,12 +34,12 @@ class Batch(msgspec.Struct, frozen=True):
             index -= rows
         raise AssertionError("a row of no request")
 
-    def fail_request(self, index: int, cls: type[IdunnoError], error: str) -> None:
+    def fail_request(self, index: int, cls: type[IdunnoError], error: str, kind: str = "") -> None:
         """Fail the request that has this row, unless it already has an error."""
         request = self.request_of(index)
         row = index - sum(self.rows[:request])
         error = join_notes(error, self.notes.get(request, ""))  # how its input was read may explain it
-        self.errors.setdefault(request, row_error(cls, error, row, self.rows[request]))
+        self.errors.setdefault(request, row_error(cls, error, row, self.rows[request], kind))
 
     def fail_all(self, error: IdunnoError) -> None:
         """Fail the requests that have no error yet."""
@@ -51,7 +51,7 @@ class Batch(msgspec.Struct, frozen=True):
     ) -> BatchResponse:
         rows, refusals = self.rows, []
         if self.errors:
-            refusals = [Refusal(i, one.code, one_line(str(one), characters_max=1000)) for i, one in self.errors.items()]
+            refusals = [Refusal.of(request, error) for request, error in self.errors.items()]
             rows = [0 if i in self.errors else count for i, count in enumerate(rows)]
         took_s = time.monotonic() - began_s
         sizes = {request: len(block) for request, block in self.blocks.items()} if self.blocks else {}
@@ -71,8 +71,8 @@ class Batch(msgspec.Struct, frozen=True):
         return [row for request, span in spans if request not in self.errors for row in range(*span)]
 
 
-def row_error(cls: type[IdunnoError], error: str, row: int, rows: int) -> IdunnoError:
+def row_error(cls: type[IdunnoError], error: str, row: int, rows: int, kind: str = "") -> IdunnoError:
     """The error of a request that fails for a row. The only row of a request gets no number."""
     if rows > 1:
-        return cls.of_row(row, error)
-    return cls(f"the row {error}" if error.startswith(("has ", "is ", "holds ", "begins ")) else error)
+        return cls.of_row(row, error, kind)
+    return cls(f"the row {error}" if error.startswith(("has ", "is ", "holds ", "begins ")) else error).because(kind)

@@ -23,7 +23,7 @@ from idunno.inputs.tensors.feeds import Group
 from idunno.models.batching import BatchPolicy, Mode, Reason
 from idunno.models.signature import IMAGE, TEXT, Signature, TensorSpec
 from idunno.runner.batching.invariance import Check, baseline_of, inner_rounding
-from idunno.runner.interface.model import CHUNK_BYTES
+from idunno.runner.interface.model import CHUNK_BYTES, BatchRejected
 from idunno.runner.interface.outputs import split_rows
 
 CHECK_S: Final = 2.0
@@ -43,7 +43,7 @@ def check_synthetic(signature: Signature, check: Check) -> BatchPolicy:
     """The verdict on synthetic rows. Their failures are not raised."""
     if all(spec.batch_axis is None for spec in signature.inputs):
         return without_check(signature)
-    clock, failure, has_succeeded = check.clock, "", False
+    clock, reason, failure, has_succeeded = check.clock, Reason.UNTRIED, "", False
     deadline_s = clock() + CHECK_S
 
     def run(rows: Group) -> list[Any]:
@@ -67,8 +67,11 @@ def check_synthetic(signature: Signature, check: Check) -> BatchPolicy:
             failure = failure or "they take too long"
             break
         except ModelFailed as error:
-            failure = failure or str(error)
-    return without_check(signature, Reason.UNTRIED, failure[:FAILURE_CHARACTERS_MAX])
+            if not failure:
+                failure = str(error)
+                if type(error) is BatchRejected and error.count == 1:
+                    reason, failure = Reason.REJECTED, error.reason
+    return without_check(signature, reason, failure[:FAILURE_CHARACTERS_MAX])
 
 
 def sample_rows(signature: Signature) -> Iterator[Group]:

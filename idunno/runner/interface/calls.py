@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.base.errors import Exhausted, IdunnoError
+from idunno.base.errors import Exhausted, IdunnoError, kind_of
 from idunno.base.text import one_line
 from idunno.ipc.calls import NO_JSON, Ending, Failure
 from idunno.models.openai import WAIT, ApiError, Call, Handler, Reply, Steps, status_of
@@ -171,7 +171,8 @@ class Calls:
             call.ending = failed(error)
         except Exception as error:  # noqa: BLE001 - an engine's error must fail only this request
             traceback.print_exception(error)
-            call.ending = failed(ApiError(f"the model failed: {type(error).__name__}: {error}", 500))
+            text = f"the model failed: {type(error).__name__}: {error}"
+            call.ending = failed(ApiError(text, 500).because(kind_of(error)))
         call.stepped_s = time.monotonic()
         if not call.is_live and not is_silent:
             self._job_stepped_s = call.stepped_s
@@ -189,7 +190,8 @@ def run(handler: Handler, body: dict[str, Any]) -> Ending:
 
 def failed(error: IdunnoError) -> Ending:
     code, param = (error.api_code, error.param) if isinstance(error, ApiError) else (error.code.replace("-", "_"), None)
-    return Ending(failure=Failure(one_line(str(error), characters_max=1000), status_of(error), code, param))
+    cause = error.cause._replace(kind=kind_of(error)).shortened(1000)
+    return Ending(failure=Failure(one_line(str(error), characters_max=1000), status_of(error), code, param, cause))
 
 
 def _ending(reply: Reply) -> Ending:

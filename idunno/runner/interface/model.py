@@ -16,8 +16,8 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from idunno.base.compat import BATCH_REJECTED
-from idunno.base.errors import DeadlineExceeded, InvalidArgument, ModelFailed
+from idunno.base.causes.cause import NO_CAUSE, Cause, Why
+from idunno.base.errors import DeadlineExceeded, InvalidArgument, ModelFailed, kind_of
 from idunno.base.text import masked
 from idunno.inputs.common.rows import Bad
 from idunno.inputs.common.values import type_of
@@ -195,20 +195,28 @@ class Expired(DeadlineExceeded):
 class BatchRejected(ModelFailed):
     """The model rejected a batch of `count` rows, for `reason`."""
 
+    cause = Cause(Why.BATCH_REJECTED)
+
     def __init__(
         self, count: int, reason: str, columns: Columns | None = None, rows: Mapping[int, str] | None = None
     ) -> None:
         """`columns`: its outputs, if only their number is wrong. `rows`: the reasons by position,
         if the model names the rows."""
         reason, rows = masked(reason), {at: masked(why) for at, why in (rows or {}).items()}
-        super().__init__(BATCH_REJECTED.format(count, reason))
+        super().__init__(f"the model rejected a batch of {count}: {reason}")
         self.count, self.reason = count, reason
         self.columns, self.rows = columns, rows
         self.outputs = 0 if columns is None else len(next(iter(columns.values())))
 
+    def due_to(self, error: BaseException) -> BatchRejected:
+        """With the cause of the model's exception, if that has one."""
+        return self.because(kind_of(error) or self.cause.kind)
+
 
 class OutputRejected(BatchRejected):
     """The model took the rows, but an output cannot be encoded. The message blames no input."""
+
+    cause = NO_CAUSE
 
     def __init__(self, count: int, reason: str) -> None:
         super().__init__(count, reason)
@@ -230,3 +238,4 @@ class Rejected(Bad):
     reason: str = ""
     lacks_memory: bool = False
     for_output: bool = False
+    kind: str = ""  # of its cause

@@ -14,7 +14,8 @@ from dataclasses import replace
 from itertools import islice
 from typing import Final
 
-from idunno.base.errors import IdunnoError, ModelFailed
+from idunno.base.causes.cause import NO_CAUSE
+from idunno.base.errors import IdunnoError, ModelFailed, from_code, kind_of
 from idunno.base.text import one_line
 from idunno.inputs.common.rows import Bad
 from idunno.inputs.tensors.feeds import Group
@@ -115,7 +116,7 @@ class JobRows:
     def results(self) -> Results:
         """Once it is done. Raises ModelFailed."""
         if (ending := self._call.ending) is not None and ending.failure is not None:
-            raise ModelFailed(ending.failure.message)
+            raise from_code(ModelFailed.code, ending.failure.message, ending.failure.cause or NO_CAUSE)
         return Results({"": self._outputs}, self._errors)
 
     def close(self) -> None:
@@ -130,4 +131,4 @@ class JobRows:
         text, status = one_line(str(error)), status_of(error)
         if status in UNAVAILABLE:
             raise error
-        self._errors[row] = Bad(text) if status < 500 else Rejected(text, text)
+        self._errors[row] = Bad(text) if status < 500 else Rejected(text, text, kind=kind_of(error))

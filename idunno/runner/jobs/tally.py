@@ -7,6 +7,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from idunno.base.causes.cause import Why
 from idunno.inputs.common.rows import Bad
 from idunno.models.signature import Signature, declares_tensors
 from idunno.runner.batching.rejections import is_oom
@@ -41,7 +42,8 @@ class Tally:
     def check(self) -> None:
         """Raises BatchRejected if the model rejected rows, and succeeded on none."""
         if self.is_all_rejected:
-            raise (OutputRejected if self._first.for_output else BatchRejected)(self._rejected, self._first.reason)
+            error = (OutputRejected if self._first.for_output else BatchRejected)(self._rejected, self._first.reason)
+            raise error.because(self._first.kind or error.cause.kind)
 
 
 def with_advice(error: BatchRejected, signature: Signature) -> BatchRejected:
@@ -49,7 +51,7 @@ def with_advice(error: BatchRejected, signature: Signature) -> BatchRejected:
     if error.count < HOPELESS_ROWS or isinstance(error, OutputRejected) or is_oom(error.reason):
         return error
     text = f"every row fails, so the model or its input types are at fault: {error.reason}"
-    if "requirements.txt" not in text and "model.toml" not in text:  # else it has its own remedy
+    if error.cause.kind != Why.ENVIRONMENT:  # else the input is not at fault
         by_code = "" if declares_tensors(signature.kind) else ", or convert the columns in a model.py"
         text += f"; compare the input with `idunno models NAME`, and correct it or model.toml{by_code}"
     return BatchRejected(error.count, text)

@@ -281,7 +281,7 @@ class WebServer:
         self._respond(0, data=data, frame=frame)
 
     def _refuse(self, step: WebStep, error: IdunnoError) -> None:
-        self._respond(step.id, refused=[Refusal(0, error.code, str(error))])
+        self._respond(step.id, refused=[Refusal(0, error.code, str(error), error.cause)])
 
     def _observe(self, call: AppCall, response: bytes) -> None:
         """Show a row of the declared route to the samples for drift and replay."""

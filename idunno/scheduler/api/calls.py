@@ -6,6 +6,7 @@ from typing import Final, Literal
 
 import msgspec
 
+from idunno.base.causes import stored_records
 from idunno.base.structs import AsDataclass
 from idunno.coordinator.api import Attention
 from idunno.jobs.datasets.spec import DatasetInfo
@@ -124,6 +125,12 @@ class ModelInfo(msgspec.Struct, AsDataclass, frozen=True):
     asleep: bool = False  # all workers of its versions in use have said so; `state` stays "deployed"
     wake_s: float = 0.0  # how long its last start took; 0: not known
     why_awake: str = ""  # why it does not sleep although it is idle
+    unanswered: str | None = None  # how it did, if it is refused for failing all replayed rows; None: from 0.8.0
+
+
+def unanswered_replay(info: ModelInfo) -> str:
+    """Why a version with `must_answer` is refused; "" if it has not failed so."""
+    return stored_records.cause_of_setup(info.reason).reason if info.unanswered is None else info.unanswered
 
 
 def outage_in_words(seconds: float) -> str:

@@ -12,6 +12,8 @@ from typing import Any, Final
 
 import msgspec
 
+from idunno.base.causes.cause import NO_CAUSE, Cause
+from idunno.base.causes.stored_records import cause_to_store
 from idunno.base.errors import Conflict, InvalidArgument, NotFound, NotLeader, PermissionDenied
 from idunno.base.ids import NodeId
 from idunno.coordinator.ports import Cluster
@@ -108,11 +110,8 @@ class WorkerCalls:
         try:
             await self._cluster.propose(_with_plan(command, request), actor=call.actor, timeout_s=left_s(call))
         except PERMANENT_ERRORS as error:
-            await self._cluster.propose(
-                FailAttempt(request.job, PLAN, request.node, len(job.plan_attempts), str(error), fatal=True),
-                actor=call.actor,
-                timeout_s=left_s(call),
-            )
+            end = FailAttempt(request.job, PLAN, request.node, len(job.plan_attempts), str(error), fatal=True)
+            await self._cluster.propose(self._with_cause(end), actor=call.actor, timeout_s=left_s(call))
         finally:
             self._after_report(leading, request.job, PLAN, request.node)
         return Empty()
@@ -183,10 +182,15 @@ class WorkerCalls:
         )
         leading.dispatch.reporting(request.job, request.task, request.node)
         try:
-            await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
+            await self._cluster.propose(self._with_cause(command), actor=call.actor, timeout_s=left_s(call))
         finally:
             self._after_report(leading, request.job, request.task, request.node)
         return Empty()
+
+    def _with_cause[C: (FailAttempt, ReportWorker)](self, command: C, cause: Cause = NO_CAUSE) -> C:
+        return msgspec.structs.replace(
+            command, cause=cause_to_store(cause, self._cluster.machine.roster.machine_version)
+        )
 
     def _error_of(self, failed: AttemptFailed) -> str:
         """The attempt's error, redacted for the job's client."""
@@ -217,7 +221,7 @@ class WorkerCalls:
         command = ReportWorker(
             request.model, request.version, request.node, request.error, outage_ms, is_final, replay=request.replay
         )
-        await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
+        await self._cluster.propose(self._with_cause(command, request.cause), actor=call.actor, timeout_s=left_s(call))
         return Empty()
 
     async def demand(self, call: Call[Demands]) -> Empty:

@@ -14,6 +14,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
+from idunno.base.causes.stored_records import cause_to_store
 from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import NodeId, Term
 from idunno.base.tasks import until_beat_s
@@ -428,8 +429,9 @@ class SchedulerLeader:
             self.proposals.begin(("presence", command.node), self.proposals.write_decision(command))
 
     async def _write_end(self, end: FailAttempt) -> bool:
+        cause = cause_to_store(end.cause, self._cluster.machine.roster.machine_version)
         try:
-            await self.proposals.write(end)
+            await self.proposals.write(replace(end, cause=cause))
         except (NotFound, InvalidArgument, PermissionDenied) as error:  # it will never be written
             log.warning("end of attempt refused", extra={"job": end.job, "task": end.task, "error": str(error)})
         self._pending_ends.pop((end.job, end.task, end.attempt), None)

@@ -12,6 +12,8 @@ from typing import Final
 
 import msgspec
 
+from idunno.base.causes import stored_records
+from idunno.base.causes.cause import Why
 from idunno.base.ids import NodeId
 from idunno.base.text import some_of
 from idunno.base.times import iso_time
@@ -69,6 +71,7 @@ class Work:
 def model_info(machine: ClusterStateMachine, record: ModelRecord) -> ModelInfo:
     """One version of a model. For the serving one, `reason` also describes the next version."""
     reasons = [_model_reason(machine, record), describe_next(machine, record)]
+    cause = record.failure_cause or stored_records.cause_of_setup("; ".join(record.failures))
     return ModelInfo(
         model=record.model,
         version=record.version,
@@ -85,6 +88,7 @@ def model_info(machine: ClusterStateMachine, record: ModelRecord) -> ModelInfo:
         device=record.needs.device,
         reason="; ".join(reason for reason in reasons if reason),
         failures=list(record.failures),
+        unanswered=cause.reason if record.failures and cause.kind == Why.UNANSWERED_REPLAY else "",
         outage_s=record.outage_ms / 1000 if record.state != "undeployed" else 0.0,
         owner=record.owner,
         created=iso_time(min(one.created_ms for one in (record, *machine.registry.versions(record.model)))),

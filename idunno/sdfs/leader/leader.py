@@ -19,12 +19,11 @@ from idunno.base.errors import (
     WHEN_AWAY,
     WHEN_CUT_OFF,
     WHEN_FULL,
-    WHEN_LOST,
     IdunnoError,
     InvalidArgument,
-    NoQuorum,
     NotLeader,
     PermissionDenied,
+    quorum_lost,
 )
 from idunno.base.ids import BlockId, NodeId, Term
 from idunno.base.tasks import until_beat_s
@@ -298,9 +297,7 @@ class Leading:
         if self._repairing is None:
             leader = self._coordinator.driver.leader
             if leader is None or leader == self._me:
-                raise NoQuorum(
-                    f"no leader is known: an election is in progress, or too many nodes are away; {WHEN_LOST}"
-                )
+                raise quorum_lost("no leader is known: an election is in progress, or too many nodes are away")
             return await self._peers.to(leader).call(REPAIR, call.request, timeout_s=left_s(call))
         return await self._repairing.response()
 

@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.errors import WHEN_LOST, Exhausted, IdunnoError, NoQuorum, Unavailable
+from idunno.base.errors import Exhausted, IdunnoError, Unavailable, quorum_lost
 from idunno.base.ids import BlockId, NodeId
 from idunno.coordinator.ports import Coordination
 from idunno.sdfs.core.api import BlockCopies
@@ -51,9 +51,7 @@ class Where:
             try:
                 leader = self._coordinator.driver.leader
                 if leader is None:
-                    raise NoQuorum(
-                        f"no leader is known: an election is in progress, or too many nodes are away; {WHEN_LOST}"
-                    )
+                    raise quorum_lost("no leader is known: an election is in progress, or too many nodes are away")
                 return await self._peers.to(leader).call(method, request, timeout_s=min(ASK_S, left_s))
             except IdunnoError as error:
                 attempts.failed(error, passes=may_pass(error))

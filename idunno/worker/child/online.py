@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+from idunno.base.causes.cause import Cause
 from idunno.ipc.activity import Symptom
 from idunno.models.signature import Signature
 from idunno.worker.child.hold import Holds
@@ -104,9 +105,9 @@ class OnlineRequests:
         self._channels.reopen(channel)  # it has answered a request meanwhile
         return False
 
-    def report_death(self, how: str) -> None:
+    def report_death(self, how: str, cause: Cause) -> None:
         if self._channel is not None:
-            self._channel.report_death(how)
+            self._channel.report_death(how, cause)
 
     def end(self) -> None:
         """The process has exited."""

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from idunno.base.compat import TIMED_OUT
+from idunno.base.causes.cause import NO_CAUSE, Cause, Why
 from idunno.base.errors import NotReady
 from idunno.base.tasks import is_set_within
 from idunno.base.text import one_line
@@ -67,6 +67,7 @@ class ChildProcess:
         self.hang_watch = HangWatch(self._waiting_since_s, self._kill_for_hang)
         self.stop = ProcessStop(channels.stops, sandbox)
         self._exited, self._lines = pipes.exited, LastLines()
+        self._kill_cause = NO_CAUSE
         self._died_in_request = False  # in an online request, that is
         self._closing: asyncio.Task[None] | None = None
         self._reading = asyncio.create_task(self._lines.read(self.stderr))
@@ -166,7 +167,9 @@ class ChildProcess:
 
     def _kill_for_hang(self) -> None:
         log.warning("request hangs: model killed", extra={"model": self.model, "seconds": self.call_s})
-        self._sandbox.kill_reason = f"{TIMED_OUT} {self.call_s:g} s; {how_to_raise('timeout', self.model)}"
+        how = how_to_raise("timeout", self.model)
+        self._sandbox.kill_reason = f"it did not answer a request within {self.call_s:g} s; {how}"
+        self._kill_cause = Cause(Why.KILLED_AT_TIMEOUT)
         self._kill_with_stack()
 
     def _kill_with_stack(self) -> None:
@@ -194,7 +197,7 @@ class ChildProcess:
         # Otherwise a few poison requests in a row would block all others for half a minute.
         had_requests = self.online.total_s > 0 or self._died_in_request
         if self._died_in_request or self.is_web:
-            self.online.report_death(self.exit_reason + self.last_output())
+            self.online.report_death(self.exit_reason + self.last_output(), self._kill_cause)
         self.online.end()
         self._on_exit(had_requests)
 

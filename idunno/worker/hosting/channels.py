@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final, Protocol
 
+from idunno.base.causes.cause import Cause
 from idunno.base.descriptors import read_kernel_file
 from idunno.base.memory_files import fix_size, memory_file
 from idunno.ipc import packets, replay_page, sample_page
@@ -130,11 +131,11 @@ class ProcessChannel:
             self._unread_s = now_s
         return self._unread_s
 
-    def report_death(self, how: str) -> None:
+    def report_death(self, how: str, cause: Cause) -> None:
         """Tell the gateway how the process died. It detects the death when the channel closes."""
         with suppress(packets.Ended, OSError):
             packets.Packets(self._process).send(
-                encode(BatchResponse(0, [], 0.0, died=how, last_begun=self.activity.last_begun))
+                encode(BatchResponse(0, [], 0.0, died=how, died_of=cause, last_begun=self.activity.last_begun))
             )
 
     def close(self) -> None:

@@ -15,6 +15,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import partial
 
+from idunno.base.causes.cause import NO_CAUSE
 from idunno.base.errors import IdunnoError, NotReady
 from idunno.base.tasks import for_each
 from idunno.models.findings import findings_of
@@ -64,6 +65,7 @@ class ModelHost:
     ) -> None:
         self.assignment, self.key = assignment, (assignment.model, assignment.version)
         self.error = ""
+        self.error_cause = NO_CAUSE
         self.error_is_final = False  # the set-up would fail on every other worker too
         self.error_recurs = False  # the set-up would fail again on this one
         self.lacks_python = False  # the set-up would fail here until the node has the interpreter
@@ -323,6 +325,7 @@ class ModelHost:
 
     def _fail(self, error: IdunnoError) -> None:
         self.error = without_lines(str(error))  # the cluster stores it
+        self.error_cause = error.cause
         self.error_is_final = isinstance(error, Unresolvable | VersionRefused)
         self.lacks_python = isinstance(error, LacksPython)
         is_closed = not (self.restarts.settings.has_effects or self.assignment.is_upstream or self.assignment.needs.gpu)

@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from idunno.base.errors import ModelFailed, Unavailable
+from idunno.base.errors import Unavailable
 from idunno.coordinator.state_machine.schema.configs import ConfigTable
 from idunno.features.refusals import client, service
 from idunno.features.refusals.api import SANDBOX_REPORT, SandboxReport, VersionReport
@@ -97,10 +97,8 @@ def test_a_process_can_ask_only_for_valid_options_and_shows_no_secret():
     assert causes == [Finding(Kind.FAILED_LOAD, "", "")] * refusals.REFUSALS_MAX
 
 
-@pytest.mark.parametrize("is_current", [True, False])
-async def test_only_the_sentences_of_an_earlier_release_are_read(is_current):
+async def test_no_remedy_is_read_from_a_sentence():
     text = "to allow it, deploy with `--network 22`"
-    version = VersionReport(1, [text], findings=[Finding.plain(text)] if is_current else [])
-    cluster = Mock(session=Mock(call=AsyncMock(return_value=SandboxReport([version], has_causes=is_current))))
-    refused, causes = await client.failure_of(cluster, "m", 1, ModelFailed(text))
-    assert [port for one in refused + causes for port in one.remedy.ports] == ([] if is_current else [22, 22])
+    version = VersionReport(1, [text], findings=[Finding.plain(text)])
+    cluster = Mock(session=Mock(call=AsyncMock(return_value=SandboxReport([version]))))
+    assert await client.failure_of(cluster, "m", 1) == ([Finding.plain(text)], [])

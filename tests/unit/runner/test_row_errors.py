@@ -9,26 +9,28 @@ import time
 import numpy as np
 import pytest
 
+from idunno.base.causes.cause import NO_CAUSE, Why
 from idunno.base.errors import ModelFailed, TooLarge
 from idunno.gateway.channels.channel import _split_response
 from idunno.ipc.inference import BodyRequest
 from idunno.models.signature import Signature, TensorSpec
 from idunno.runner.batching.batched_model import BatchedModel
-from idunno.runner.interface.model import Model, Results
+from idunno.runner.interface.model import Model, OutputRejected, Results
 from idunno.runner.requests import BatchRunner
 
 
 class Picky(Model):
     """Returns the first of two numbers, and raises if `is_bad` of any row."""
 
-    def __init__(self, is_bad, *, checks_cells=False):
+    def __init__(self, is_bad, *, checks_cells=False, exception=None):
+        self.exception = exception or ValueError("no")
         self.is_bad, self.checks_cells, self.calls = is_bad, checks_cells, 0
 
     def run(self, rows, context):
         self.calls += 1
         first, second = rows.rows["x"].T
         if self.is_bad(first, second).any():
-            raise ValueError("no")
+            raise self.exception
         return Results({"": first})
 
 
@@ -61,6 +63,21 @@ def test_other_requests_fail_for_their_first_bad_row():
     error = respond(Picky(lambda first, _: first > 0), [[0, 0], [1, 0], [2, 0]], row_errors=False)
     assert isinstance(error, ModelFailed)
     assert error.bad_row[0] == 1
+
+
+def test_an_exception_that_imitates_a_row_error_blames_no_row():
+    class Verbatim(Model):
+        def run(self, rows, context):
+            raise OutputRejected(rows.count, "row 3: no")
+
+    error = respond(Verbatim(), [[0, 0]], row_errors=False)
+    assert (str(error), error.cause) == ("row 3: no", NO_CAUSE)
+
+
+@pytest.mark.parametrize(("exception", "kind"), [(ImportError("no"), Why.ENVIRONMENT), (KeyError("ImportError"), "")])
+def test_the_error_of_a_row_has_the_cause_of_its_exception(exception, kind):
+    error = respond(Picky(lambda first, _: first > 0, exception=exception), [[0, 0], [1, 0]], row_errors=False)
+    assert error.cause[:2] == (kind, 1)
 
 
 @pytest.mark.parametrize(("checks_cells", "calls_max"), [(True, 30), (False, 80)])

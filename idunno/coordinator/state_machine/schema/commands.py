@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
+from idunno.base.causes.cause import Cause
 from idunno.base.errors import DecodeError
 from idunno.base.ids import BlockId, NodeId
 from idunno.base.latency import Timing
@@ -286,6 +287,7 @@ class ReportWorker(Record, frozen=True, tag="report-worker"):
     outage_ms: int = 0  # is added to that of the ModelRecord; only from state machine version 5 on
     is_final: bool = False  # other workers would fail alike; only from state machine version 5 on
     replay: bytes = b""  # as in ModelRecord; only from state machine version 6 on
+    cause: Cause | None = None  # only from state machine version 12 on
 
 
 class CountQueries(Record, frozen=True, tag="count-queries"):
@@ -395,6 +397,7 @@ class FailAttempt(Record, frozen=True, tag="fail-attempt"):
     error: str
     fatal: bool = False
     ends_job: bool = False  # no result of the job is valid; only from state machine version 6 on
+    cause: Cause | None = None  # only from state machine version 12 on
 
 
 class CancelJob(Record, frozen=True, tag="cancel-job"):

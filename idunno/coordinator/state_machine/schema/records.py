@@ -12,7 +12,8 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.compat import is_worker_lost
+from idunno.base.causes import stored_records
+from idunno.base.causes.cause import Cause, Why
 from idunno.base.errors import Incompatible
 from idunno.base.ids import APPLICATION_PREFIX, BlockId, NodeId
 from idunno.jobs.datasets.notes import Note
@@ -337,6 +338,7 @@ class ModelRecord(Record, frozen=True):
     # version has it. None: its files and `access` have all that it was deployed with.
     settings: ModelConfig | None = None
     ceded: tuple[str, ...] = ()  # the variables in its files that the name's settings have replaced
+    failure_cause: Cause | None = None  # of the last of `failures`
 
 
 def ports_of(record: ModelRecord) -> tuple[int, ...]:
@@ -396,10 +398,11 @@ class Output(Record, frozen=True):
 class Attempt(Record, frozen=True):
     node: NodeId
     error: str
+    cause: Cause | None = None  # written from state machine version 12 on
 
     @property
     def was_lost(self) -> bool:
-        return is_worker_lost(self.error)
+        return (self.cause or stored_records.cause_of_attempt(self.error)).kind == Why.WORKER_LOST
 
 
 class TaskRecord(Record, frozen=True):

@@ -21,7 +21,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound
-from idunno.base.ids import NodeId, check_label
+from idunno.base.ids import check_label
 from idunno.base.text import NOTE_CHARACTERS_MAX
 from idunno.coordinator.state_machine.schema.commands import (
     CompleteTask,
@@ -539,7 +539,7 @@ class Ledger:
             entry.record = msgspec.structs.replace(entry.record, discarded=True)
             self.finish(entry, "failed", command.error[:ERROR_MAX], now_ms)
             return TaskResult(command.job, command.task, "failed", counted=True)
-        attempts = (*task.attempts, _attempt(command.node, command.error))
+        attempts = (*task.attempts, _attempt(command))
         is_final = command.fatal or are_used_up(attempts, entry.record)
         self._put(
             entry, msgspec.structs.replace(task, attempts=attempts, state="failed" if is_final else "ready"), now_ms
@@ -554,7 +554,7 @@ class Ledger:
         if command.attempt != len(entry.record.plan_attempts):
             why = f"{len(entry.record.plan_attempts)} attempts have ended, but this was number {command.attempt}"
             return TaskResult(command.job, PLANNING, "ready", counted=False, why=why)
-        attempts = (*entry.record.plan_attempts, _attempt(command.node, command.error))
+        attempts = (*entry.record.plan_attempts, _attempt(command))
         entry = self._writable(command.job)
         entry.record = msgspec.structs.replace(entry.record, plan_attempts=attempts)
         if not command.fatal and not are_used_up(attempts, entry.record):
@@ -595,5 +595,6 @@ class Ledger:
         self._totals.add(entry, -1)
 
 
-def _attempt(node: NodeId, error: str) -> Attempt:
-    return Attempt(node, error[:ERROR_MAX] or "no reason given")
+def _attempt(command: FailAttempt) -> Attempt:
+    cause = command.cause and command.cause.shortened(ERROR_MAX)
+    return Attempt(command.node, command.error[:ERROR_MAX] or "no reason given", cause)

@@ -22,7 +22,8 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.compat import is_strict_refusal
+from idunno.base.causes import stored_records
+from idunno.base.causes.cause import Why
 from idunno.base.errors import Conflict, Exhausted, NotFound, NotReady
 from idunno.base.ids import NodeId, check_label
 from idunno.base.latency import Timing
@@ -546,6 +547,7 @@ class Registry:
             serving = self.find(model)
             return ModelResult(model, version, serving.state if serving is not None else "undeployed", changed=False)
         new = WorkerRecord(node, state, now_ms, error[:ERROR_MAX])
+        cause = command.cause and command.cause.shortened(ERROR_MAX)
         workers = tuple(new if w.node == node else w for w in record.workers)
         outage_ms = min(record.outage_ms + max(0, command.outage_ms), OUTAGE_MS_MAX)
         record = msgspec.structs.replace(
@@ -560,9 +562,9 @@ class Registry:
             is_final = True  # each further attempt would stop the serving version again
         if is_final:  # other workers would fail too
             record = msgspec.structs.replace(record, workers=tuple(w for w in workers if w.state == "failed"))
-        if is_final and is_strict_refusal(error):
+        if is_final and (cause or stored_records.cause_of_setup(error)).kind == Why.STRICT_REPLAY:
             self._models[model].reject(version, "replay")
-        record = msgspec.structs.replace(record, failure_is_final=is_final)
+        record = msgspec.structs.replace(record, failure_is_final=is_final, failure_cause=cause if error else None)
         self.put(record, name_of, lost=f"{name_of(node)}: {error[:ERROR_MAX]}")
         current = self.version(model, version)
         return ModelResult(model, version, current.state if current is not None else "undeployed")

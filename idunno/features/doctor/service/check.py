@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.compat import is_release_replaced
+from idunno.base.causes.cause import Why
 from idunno.base.errors import WHEN_MOVED, IdunnoError, Unauthenticated
 from idunno.base.ids import NodeId
 from idunno.base.version import REPLACED
@@ -214,7 +214,7 @@ async def _mtus(callers: Mapping[NodeId, Caller], names: dict[NodeId, str], ways
 def _silent(
     member: MemberView, error: IdunnoError, tried: dict[NodeId, Tried], names: dict[NodeId, str], *, has_bad_link: bool
 ) -> Finding:
-    if is_release_replaced(error):
+    if error.cause.kind == Why.RELEASE_REPLACED:
         return Finding("versions", "warning", f"it was not checked: {REPLACED}", "restart this node", member.name)
     results = {names[source]: one.tcp[member.node][1] for source, one in tried.items() if member.node in one.tcp}
     reaching = [source for source, why in results.items() if not why]

@@ -17,7 +17,6 @@ from typing import Final
 import msgspec
 
 from idunno.base import tasks
-from idunno.base.compat import unanswered_replay_in
 from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, ModelFailed, NotFound, PermissionDenied
 from idunno.base.ids import NodeId
 from idunno.base.text import one_line
@@ -28,7 +27,7 @@ from idunno.features.training.service.output import OutputBuffer
 from idunno.features.training.service.records import Records, Training
 from idunno.models.hosted.web import WEB
 from idunno.node.system.context import NodeContext
-from idunno.scheduler.api.calls import DEPLOY, GET_MODEL, DeployModel, GetModel, ModelInfo
+from idunno.scheduler.api.calls import DEPLOY, GET_MODEL, DeployModel, GetModel, ModelInfo, unanswered_replay
 from idunno.wire.calls import Actor
 from idunno.worker.hosting.model_code import LacksPython
 
@@ -220,5 +219,5 @@ class Trainer:
             info = await self._here.call(GET_MODEL, GetModel(training.model, POLL_S, info), timeout_s=CALL_S)
         if info.version == version and info.state == "failed":
             error = ModelFailed(f"its model is stored as version {version}, which failed: {info.reason}")
-            raise ModelFailed(f"{error}; with --yes it does") if unanswered_replay_in(error) else error
+            raise ModelFailed(f"{error}; with --yes it does") if unanswered_replay(info) else error
         return version

@@ -17,9 +17,8 @@ from typing import Final, Protocol
 
 import msgspec
 
-from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, NotFound, Unavailable
+from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, NotFound, Unavailable, received
 from idunno.base.text import join_notes
-from idunno.gateway import compat
 from idunno.gateway.inference.core.affinity import Search
 from idunno.gateway.inference.core.request import (
     DEADLINE_S,
@@ -253,7 +252,7 @@ class OpenCall:
         if (failure := ending.failure) is None:
             self._end(Answered(version, note=join_notes(ending.note, self.note), ending=ending))
         elif self.is_generator:
-            self.finish(compat.received_error(ModelFailed.code, failure.message))
+            self.finish(received(ModelFailed.code, failure.message, failure.cause))
         else:
             self.finish(ApiError(failure.message, failure.status, code=failure.code, param=failure.param))
 

@@ -15,12 +15,12 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from idunno.base.causes.cause import Why
 from idunno.base.errors import Cancelled, DeadlineExceeded, Exhausted, IdunnoError, ModelFailed
 from idunno.gateway.inference.core.breaker import FAILURES, SLOW_S, Breaker, BreakerOpen
 from idunno.gateway.inference.core.request import (
     Backend,
     Body,
-    EnvironmentFailed,
     InferenceRequest,
     ModelRoute,
     Outputs,
@@ -113,7 +113,7 @@ def _cause_of(request: InferenceRequest, error: IdunnoError) -> str:
 
 def _is_fault(cause: str, error: IdunnoError, seconds: float) -> bool:
     if cause == RAISES:
-        return isinstance(error, EnvironmentFailed)
+        return error.cause.kind == Why.ENVIRONMENT
     return seconds >= SLOW_S if cause == HANGS else bool(cause)
 
 

@@ -9,7 +9,6 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from idunno.gateway import compat
 from idunno.gateway.inference.core.request import Body, ModelRoute, PackedRows
 from idunno.models import envelopes, options
 from idunno.models.parameters import (
@@ -20,6 +19,7 @@ from idunno.models.parameters import (
     wants_contributions,
     without_contributions,
 )
+from idunno.models.stored_signatures import may_lack_parameters
 
 type Declared = tuple[str, ...] | None
 """The names of parameters. None: only the model's process knows them."""
@@ -33,7 +33,7 @@ def declared_by(routes: Iterable[ModelRoute | None]) -> Declared:
     names: dict[str, None] = {}
     for route in filter(None, routes):
         signature = route.signature
-        if signature is None or compat.may_lack_parameters(signature):
+        if signature is None or may_lack_parameters(signature):
             return None
         names.update(dict.fromkeys(one.name for one in signature.parameters))
     return tuple(names)

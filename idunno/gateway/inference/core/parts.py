@@ -46,7 +46,8 @@ class RequestPart(InferenceRequest):
         self.parent.trip, self.parent.failed_attempts = self.trip, self.failed_attempts
         if isinstance(error, ModelFailed) and (error.bad_row or self._rows == 1):
             row, reason = error.bad_row or (0, str(error))
-            error = error.of_row(self._first_row + row, reason)  # the client counts the rows of its whole request
+            # The client counts the rows of its whole request.
+            error = error.of_row(self._first_row + row, reason, error.cause.kind)
         self._split.fail(error)
 
 

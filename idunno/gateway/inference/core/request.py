@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 import msgspec
 
-from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, Unavailable
+from idunno.base.causes.cause import Cause, Why
+from idunno.base.errors import DeadlineExceeded, IdunnoError, Unavailable
 from idunno.ipc.inference import BatchRequest, Offer, StreamRequest, WebStep
 from idunno.models import results
 from idunno.models.hosted.routes import ROWS, Route
@@ -44,12 +45,10 @@ class Stopping(Unavailable):
     """This gateway ends. Another one can answer, so no application's default replaces it."""
 
 
-class EnvironmentFailed(ModelFailed):
-    """A model's code has raised an exception that a row rarely causes, such as an ImportError."""
-
-
 class RequestTimedOut(DeadlineExceeded):
     """A request has waited for its model until its deadline, and no other cause is known."""
+
+    cause = Cause(Why.REQUEST_TIMED_OUT)
 
 
 class Body(msgspec.Struct, frozen=True, gc=False):

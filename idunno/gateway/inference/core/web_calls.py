@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from idunno.base.causes.cause import Why
 from idunno.base.errors import DeadlineExceeded, Exhausted, IdunnoError, ModelFailed, NotFound, Unavailable
 from idunno.gateway.inference.core.calls import MISMATCH, Calls, OpenCall, Outcome
 from idunno.gateway.inference.core.request import (
@@ -178,7 +179,7 @@ class WebCall(OpenCall):
 
     def _after_sending(self, error: IdunnoError) -> IdunnoError:
         """An error that does not invite a proxy to repeat the request."""
-        if isinstance(error, RequestTimedOut):
+        if error.cause.kind == Why.REQUEST_TIMED_OUT:
             how = how_to_raise("timeout", self.request.model)
             return DeadlineExceeded(f"the app did not respond within {self.timeout_s:.0f} s; {how}")
         is_lost = isinstance(error, AppLost | Unavailable) or (self.pin and isinstance(error, Exhausted))

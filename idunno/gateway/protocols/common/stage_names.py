@@ -46,4 +46,4 @@ def hiding(hide: Callable[[str], str]) -> Iterator[None]:
 def hide_in_error(hide: Callable[[str], str], error: IdunnoError) -> None:
     """In place, since protocols tell errors apart by subclasses of their own."""
     if (text := hide(str(error))) != str(error):
-        error.args = (text,)
+        error.args, error.cause = (text,), error.cause._replace(reason=hide(error.cause.reason))

@@ -42,7 +42,7 @@ class RpcRequests:
                 else:
                     self._predict(message, Body(data, message.kind, message.options))
             except IdunnoError as error:
-                self.send(RpcResponse(message.id, code=error.code, text=str(error)), ())
+                self.send(RpcResponse(message.id, code=error.code, text=str(error), cause=error.cause), ())
 
     def _predict(self, message: RpcRequest, body: Body) -> None:
         service, name = self.service, message.name
@@ -121,7 +121,7 @@ class _RpcPrediction(ClientRequest):
         self._end(RpcResponse(self._id, summary), data)
 
     def refuse(self, error: IdunnoError) -> None:
-        self._end(RpcResponse(self._id, code=error.code, text=str(error)), b"")
+        self._end(RpcResponse(self._id, code=error.code, text=str(error), cause=error.cause), b"")
 
     def _end(self, response: RpcResponse, data: bytes) -> None:
         self._rpcs.open.pop(self._id, None)

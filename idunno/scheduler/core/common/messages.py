@@ -5,6 +5,7 @@ from typing import Final
 
 import msgspec
 
+from idunno.base.causes.cause import NO_CAUSE, Cause
 from idunno.base.ids import NodeId
 from idunno.base.latency import Timing
 from idunno.coordinator.state_machine.schema.dataset_commands import CommitDataset, CompleteSplit, PlanDataset
@@ -229,6 +230,7 @@ class WorkerReport(msgspec.Struct, frozen=True):
     replay: bytes = b""  # as in ModelRecord
     recurs: bool = False  # the error would occur again on this worker
     lacks_python: bool = False  # the error is that it cannot get the version's interpreter
+    cause: Cause = NO_CAUSE  # 0.8.0 sends none, but none is stored while it is a peer
 
 
 class Demand(msgspec.Struct, frozen=True):

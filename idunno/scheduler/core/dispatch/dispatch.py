@@ -22,6 +22,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Final
 
+from idunno.base.causes.cause import Cause, Why
 from idunno.base.errors import Conflict
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.commands import FailAttempt
@@ -473,7 +474,7 @@ class Dispatch:
 
     def _end_attempt(self, lease: Lease, why: str) -> FailAttempt:
         lease.ended = True
-        return FailAttempt(lease.head.job, lease.task, lease.node, lease.attempt, why)
+        return FailAttempt(lease.head.job, lease.task, lease.node, lease.attempt, why, cause=Cause(Why.WORKER_LOST))
 
     def _reconcile(self, worker: Worker, held: Iterable[Held], now_ms: int) -> tuple[tuple[Held, ...], bool]:
         """Compare the tasks that `worker` holds with its leases. Returns the tasks that it must

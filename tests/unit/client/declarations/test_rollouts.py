@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from idunno.base.compat import STRICT_REFUSAL
+from idunno.base.causes.cause import NO_CAUSE, Cause, Why
 from idunno.client.declarations.rollouts import Verdict, decide
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import ModelFile
@@ -25,10 +25,10 @@ class Model:
         self.files = (ModelFile("m.onnx", "m", self.world.put("m"), 10, (block("x"),)),)
         self.deploy("a")
 
-    def deploy(self, fingerprint, canary=None, *, followed=FROM_FILE + ALIAS, error=""):
+    def deploy(self, fingerprint, canary=None, *, followed=FROM_FILE + ALIAS, error="", cause=None):
         settings = 0, 0, 1_000, 0, 0, (N1,), canary
         done = self.world.do(c.Deploy("m", "onnx", self.files, *settings, fingerprint=fingerprint, followed=followed))
-        self.world.do(c.ReportWorker("m", done.version, N1, error, is_final=bool(error)), SYSTEM)
+        self.world.do(c.ReportWorker("m", done.version, N1, error, is_final=bool(error), cause=cause), SYSTEM)
 
     def rollback(self, to=0):
         self.world.do(c.ReportWorker("m", self.world.do(c.Rollback("m", to, (N1,))).version, N1), SYSTEM)
@@ -66,12 +66,19 @@ def test_rollback_is_remembered_after_the_record_is_gone(model, canary):
 def test_rule_and_strict_replay_reject_but_other_failures_are_retried(model):
     model.deploy("b", 10)
     model.world.do(c.JudgeRollout("m", 2, 0, b"", b"report"), SYSTEM)
-    model.deploy("c", 10, error=f"{STRICT_REFUSAL}: it failed on 3 rows")
+    model.deploy("c", 10, error="--strict refuses it: it failed on 3 rows")
     for _ in range(REMEMBERED + 1):
         model.deploy("d", 10, error="the package index is down")
     assert "by its rule" in model.verdict("b").why_not
     assert "strict replay" in model.verdict("c").why_not
     assert model.verdict("d") == DEPLOY
+
+
+def test_the_cause_of_a_failure_counts_and_not_its_words(model):
+    model.deploy("b", 10, error="other words", cause=Cause(Why.STRICT_REPLAY))
+    model.deploy("c", 10, error="ValueError: --strict refuses it", cause=NO_CAUSE)
+    assert "strict replay" in model.verdict("b").why_not
+    assert model.verdict("c") == DEPLOY
 
 
 @pytest.mark.parametrize("again", [lambda model: model.deploy("b", followed=""), lambda model: model.rollback(2)])

@@ -14,6 +14,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
+from idunno.base.causes.cause import Why
 from idunno.base.errors import ConnectionLost, Exhausted, InvalidArgument, ModelFailed, NotFound, NotReady, TooLarge
 from idunno.client.engines import pieces, requests, scoring
 from idunno.client.engines.backends import predictor_error
@@ -149,9 +150,9 @@ def test_requests_take_about_a_second_and_stay_below_the_limits(monkeypatch):
 def test_bad_rows_cost_only_themselves(bad):
     def answer(rows):
         if len(rows) > 256 and bad.issuperset(rows):
-            raise ModelFailed(f"the model rejected a batch of {len(rows)}: no")
+            raise ModelFailed("no").because(Why.BATCH_REJECTED)
         for at in (at for at, row in enumerate(rows) if row in bad):
-            raise ModelFailed(f"row {at}: no" if len(rows) > 1 else "no")
+            raise ModelFailed.of_row(at, "no") if len(rows) > 1 else ModelFailed("no")
         return rows
 
     values, errors, sizes = scored(answer, 2_000, error_column=True)
@@ -163,7 +164,7 @@ def test_bad_rows_cost_only_themselves(bad):
 def test_a_bad_row_of_a_later_block_is_named_by_its_place_in_the_partition(monkeypatch):
     def send(rows):
         if 9 in rows:
-            raise ModelFailed(f"row {rows.index(9)}: no" if len(rows) > 1 else "no")
+            raise ModelFailed.of_row(rows.index(9), "no") if len(rows) > 1 else ModelFailed("no")
         return rows
 
     monkeypatch.setattr(scoring, "BLOCK_ROWS", 4)

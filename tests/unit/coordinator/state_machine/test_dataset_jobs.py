@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
+from idunno.base.causes.cause import NO_CAUSE, Cause, Why
 from idunno.base.errors import Conflict, InvalidArgument
 from idunno.coordinator.state_machine.job_changes import GIVEN_UP_MAX
 from idunno.coordinator.state_machine.reading import may_read
@@ -153,6 +155,15 @@ def test_three_lost_workers_cost_no_attempt(task, errors):
     world = after(PLAN) if task >= 0 else after()
     states = [world.do(fail("run", task, *attempt), SYSTEM).state for attempt in enumerate(errors)]
     assert states == ["ready"] * (len(errors) - 1) + ["failed"]
+
+
+@pytest.mark.parametrize(
+    ("error", "cause", "state"), [(LOST, NO_CAUSE, "failed"), ("gone", Cause(Why.WORKER_LOST), "ready")]
+)
+def test_the_cause_of_an_attempt_counts_and_not_its_words(error, cause, state):
+    world = after(PLAN)
+    ends = [msgspec.structs.replace(fail("run", 0, attempt, error), cause=cause) for attempt in range(3)]
+    assert [world.do(end, SYSTEM).state for end in ends] == ["ready", "ready", state]
 
 
 @pytest.mark.parametrize("command", [SUBMIT, PLAN, split(0), COMMIT])

@@ -4,6 +4,8 @@ from unittest.mock import Mock
 
 import pytest
 
+from idunno.base.causes.cause import Cause, Why
+from idunno.base.causes.stored_records import cause_of_setup
 from idunno.base.errors import ModelFailed
 from idunno.features.replay.core import CRASH, OTHER, SANDBOX, in_words
 from idunno.features.replay.service import REPLAY_S, ROWS, Replayer, ReplayService
@@ -91,8 +93,10 @@ ENCODER = signature("a", "b", probes=((1.0, 0.0), (0.0, 1.0)))
     ],
 )
 async def test_a_version_that_breaks_callers_needs_consent(responses, more):
-    with pytest.raises(VersionRefused):
+    with pytest.raises(VersionRefused) as refused:
         await outcome(*responses, must_answer=True, **more)
+    assert refused.value.cause.kind == Why.UNANSWERED_REPLAY
+    assert cause_of_setup(f"n1: {refused.value}") == refused.value.cause
     assert not (await outcome(*responses, **more)).passed
 
 
@@ -122,8 +126,9 @@ async def test_what_a_deploy_warns_of_a_strict_one_refuses(responses, more, said
     found = await outcome(*responses, **more)
     assert said in in_words(found)
     assert not found.passed
-    with pytest.raises(VersionRefused, match="--strict refuses"):
+    with pytest.raises(VersionRefused, match="--strict refuses") as refused:
         await outcome(*responses, **more, strict=True)
+    assert cause_of_setup(str(refused.value)) == refused.value.cause == Cause(Why.STRICT_REPLAY)
 
 
 async def test_other_outputs_and_an_empty_sample_pass_a_strict_deploy():

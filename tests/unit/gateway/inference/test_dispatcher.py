@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from idunno.base.compat import TIMED_OUT
+from idunno.base.causes.cause import Cause, Why
 from idunno.base.errors import NotReady, Unavailable
 from idunno.gateway.channels.node_link import NodeLink
 from idunno.gateway.control.messages import ChannelFree, Predict, Predicted, encode, from_gateway
@@ -128,7 +128,9 @@ async def test_a_request_that_ran_into_the_models_timeout_costs_no_second_proces
         first, request = Process(w), w.submit()
         await first.next_batch()
         second = Process(w)
-        first.packets.send(encode(BatchResponse(0, [], 0.0, died=f"{TIMED_OUT} 60 s")), [])
+        first.packets.send(
+            encode(BatchResponse(0, [], 0.0, died="it hung for 60 s", died_of=Cause(Why.KILLED_AT_TIMEOUT))), []
+        )
         first.die()
         await request.ended()
         assert "60 s" in str(request.error)

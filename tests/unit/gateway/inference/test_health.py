@@ -5,8 +5,8 @@ import random
 import pytest
 from msgspec.structs import replace
 
+from idunno.base.causes.cause import Why
 from idunno.base.errors import DeadlineExceeded, Exhausted, InvalidArgument, ModelFailed, NotReady
-from idunno.gateway.compat import received_error
 from idunno.gateway.inference.core import health
 from idunno.gateway.inference.core.request import Body, Load, ModelRoute, Outputs, RoundTrip
 from idunno.gateway.inference.service import ClientRequest, InferenceService
@@ -16,10 +16,7 @@ from tests.support.fake_gateway import World
 GOOD, BAD = b"[1]", b"[-1]"
 CRASH, HANG = "crash", "hang"
 BAD_ROW_ERRORS = [
-    received_error(ModelFailed.code, "ValueError: negative"),
-    received_error(ModelFailed.code, "row 3: KeyError: 'OSError'"),
-    received_error(ModelFailed.code, "RuntimeError: mat1 and mat2 shapes cannot be multiplied"),
-    received_error(ModelFailed.code, "AttributeError: 'int' object has no attribute 'lower'"),
+    ModelFailed("ValueError: negative"),
     InvalidArgument("a column is missing"),
     Exhausted("too many rows wait"),
 ]
@@ -147,19 +144,10 @@ def test_a_few_rows_that_crash_a_working_model_are_faults_but_no_problem():
     assert gateway.stats().faults == 4
 
 
-@pytest.mark.parametrize(
-    "text",
-    [
-        "ConnectionRefusedError: no",
-        "OperationalError: no",
-        "RuntimeError: it is down",
-        "AttributeError: 'Tree' object has no x",
-    ],
-)
-def test_a_model_with_network_access_is_listed_without_a_probe(text):
+def test_a_model_with_network_access_is_listed_without_a_probe():
     gateway = Gateway(has_network=True)
     gateway.send()
-    gateway.fault = received_error(ModelFailed.code, text)
+    gateway.fault = ModelFailed("it is down").because(Why.ENVIRONMENT)
     assert gateway.watch(60, gateway.send)[2:] == [True] * 18
     gateway.fault = None
     assert gateway.watch(3, gateway.send) == [False]
@@ -168,7 +156,7 @@ def test_a_model_with_network_access_is_listed_without_a_probe(text):
 
 def test_a_model_that_has_never_answered_is_listed_once_several_callers_fail():
     gateway = Gateway()
-    gateway.fault = received_error(ModelFailed.code, "KeyError: 'x'")
+    gateway.fault = ModelFailed("KeyError: 'x'")
     for caller in "aaaaabbbbc":
         assert gateway.watch(3) == [False]
         gateway.send(caller=caller)

@@ -4,7 +4,6 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import Exhausted, IdunnoError, InvalidArgument, ModelFailed
-from idunno.gateway.compat import received_error
 from idunno.gateway.inference.core import queue as queueing
 from idunno.gateway.inference.core.parts import SplitRequest
 from idunno.gateway.inference.core.queue import Queue
@@ -147,11 +146,13 @@ def test_the_tensors_of_parts_are_one_tensor() -> None:
     assert (text.shape, text.data) == ((40,), b"[" + b",".join(b'"%d"' % number for number in range(40)) + b"]")
 
 
-@pytest.mark.parametrize(("size", "said", "told"), [(8, "row 3: no", "row 19: no"), (1, "no", "row 2: no")])
-def test_a_rejected_row_has_its_number_in_the_whole_request(size: int, said: str, told: str) -> None:
+@pytest.mark.parametrize(
+    ("size", "said", "told"), [(8, ModelFailed.of_row(3, "no"), "row 19: no"), (1, ModelFailed("no"), "row 2: no")]
+)
+def test_a_rejected_row_has_its_number_in_the_whole_request(size: int, said: ModelFailed, told: str) -> None:
     large = Large()
     assert isinstance(large.content, PackedRows)
-    SplitRequest(large, large.content, size).parts[2].failed(received_error(ModelFailed.code, said))
+    SplitRequest(large, large.content, size).parts[2].failed(said)
     assert str(large.error) == told
 
 

@@ -20,10 +20,10 @@ from idunno.client.deploy.dry_run import dry_run
 from idunno.client.deploy.hint import HINTS, Hint
 from idunno.client.deploy.request import DeployRequest
 from idunno.features.refusals.client import stored_options
+from idunno.models.findings import Finding, Gain, Kind
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.launch import launch_in
 from idunno.planner.builds.build import plan_build
-from idunno.planner.compat import causes_in
 from idunno.planner.dockerfiles.layers import LAYERS_MAX, data_layers
 from idunno.planner.dockerfiles.writing import WrittenDockerfile
 from idunno.planner.runs.options import ProjectOptions
@@ -352,7 +352,7 @@ def test_only_a_terminal_offers_the_command(
             hint, error, hints = Hint(request), ModelFailed("only wheels for Python 3.14 are installed"), HINTS.get()
             assert hints is not None
             hints.append(hint)
-            hint.observed += causes_in(str(error))
+            hint.observed += [Finding.outside_container(Gain.ANY_PACKAGES, "", kind=Kind.FAILED_LOAD)]
             hint.add_to(error)
             raise error
 

@@ -14,12 +14,10 @@ from idunno.client.deploy.request import DeployRequest
 from idunno.features.refusals import client as refusals
 from idunno.models.findings import Finding, Gain, Kind, Refusal, Remedy
 from idunno.models.hosted.config import ModelConfig
-from idunno.models.hosted.downloads import FETCH
 from idunno.models.hosted.links import links_setting
 from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.kinds.launch import Launch
 from idunno.planner.advice.attempts import plan_attempt
-from idunno.planner.compat import causes_in
 from idunno.planner.needs.code import Code
 from idunno.planner.needs.downloads import downloads_of
 from idunno.planner.needs.kept_files import kept_paths
@@ -261,18 +259,18 @@ def test_streamlit_is_warned_of_its_missing_secrets():
 
 
 @pytest.mark.parametrize(
-    ("files", "failure", "flags"),
+    ("files", "remedy", "flags"),
     [
-        ({"Dockerfile": IMAGE}, "FileNotFoundError: /app/labels.txt", ["--container"]),
-        ({"Dockerfile": IMAGE}, "NameError: x", []),
-        ({}, "FileNotFoundError: /app/labels.txt", []),
-        ({}, "to allow it, deploy with `--network 443,5432`", ["--network 443 --network 5432"]),
+        ({"Dockerfile": IMAGE}, Remedy(container=Gain.OWN_IMAGE), ["--container"]),
+        ({"Dockerfile": IMAGE}, Remedy(), []),
+        ({}, Remedy(container=Gain.OWN_IMAGE), []),
+        ({}, Remedy(ports=(443, 5432)), ["--network 443 --network 5432"]),
     ],
 )
-def test_a_failure_leads_to_the_command_that_ends_it(files, failure, flags):
+def test_a_failure_leads_to_the_command_that_ends_it(files, remedy, flags):
     request = DeployRequest("rag", str(write_files(Path(), APP | files | {"app.py": FLASK})))
-    hint, error = Hint(request), ModelFailed(failure)
-    hint.observed += causes_in(f"it failed: {failure}")
+    hint, error = Hint(request), ModelFailed("it failed")
+    hint.observed += [Finding(Kind.REFUSED_CALL if remedy.ports else Kind.FAILED_LOAD, "", "", remedy)]
     hint.read(find_local_files(".", request))
     hint.add_to(error)
     assert commands_in(str(error)) == [f"{DEPLOY} {one}" for one in flags]
@@ -304,8 +302,8 @@ def test_a_database_that_is_only_read_gets_no_volume():
 
 def test_a_refused_download_needs_no_container_although_there_is_a_dockerfile():
     request = DeployRequest("rag", str(write_files(Path(), APP | {"app.py": FLASK, "Dockerfile": IMAGE})))
-    hint, error = Hint(request), ModelFailed(f"it failed: OSError: no hub: {FETCH}")
-    hint.observed += causes_in(str(error))
+    hint, error = Hint(request), ModelFailed("it failed: OSError: no hub")
+    hint.observed += [Finding(Kind.REFUSED_CALL, "", "", Remedy(fetch=True))]
     hint.read(find_local_files(".", request))
     hint.add_to(error)
     assert commands_in(str(error)) == [f"{DEPLOY} --fetch"]

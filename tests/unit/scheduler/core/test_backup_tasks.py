@@ -5,6 +5,7 @@ import random
 
 import pytest
 
+from idunno.base.causes.cause import Cause, Why
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.commands import FailAttempt
 from idunno.scheduler.core.common.messages import Held, LoadedModel, Poll
@@ -94,7 +95,7 @@ def test_when_one_of_the_two_is_lost_or_fails_the_other_goes_on_with_the_same_at
         world.says(left, world.held(5_000))
         assert not world.dispatch.leave("j", 0, NodeId(left))  # its end is the attempt's
         [end] = ends(world.dispatch.lost(NodeId(left), "worker is failed"))
-        assert end == FailAttempt("j", 0, NodeId(left), 0, "worker is failed")
+        assert end == FailAttempt("j", 0, NodeId(left), 0, "worker is failed", cause=Cause(Why.WORKER_LOST))
 
 
 def test_a_task_that_hangs_everywhere_does_not_go_from_worker_to_worker() -> None:

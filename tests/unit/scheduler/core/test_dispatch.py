@@ -4,6 +4,7 @@ import random
 
 import pytest
 
+from idunno.base.causes.cause import Cause, Why
 from idunno.base.errors import Conflict
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.commands import FailAttempt
@@ -194,7 +195,7 @@ def test_a_lost_workers_tasks_go_to_others_when_the_log_has_counted_the_attempt(
     assert lease.attempt == 0
     assert world.poll("n2") == []
     outputs = world.dispatch.lost(NodeId("n1"), "worker n1 was lost")
-    assert ends(outputs) == [FailAttempt("j", 0, NodeId("n1"), 0, "worker n1 was lost")]
+    assert ends(outputs) == [FailAttempt("j", 0, NodeId("n1"), 0, "worker n1 was lost", cause=Cause(Why.WORKER_LOST))]
     assert leases(outputs, "n2") == []  # not before the attempt is counted
     woken = world.fail(ends(outputs)[0])
     assert [(x.task, x.attempt) for x in leases(woken, "n2")] == [(0, 1)]

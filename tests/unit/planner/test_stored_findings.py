@@ -1,4 +1,4 @@
-"""The literal sentences of release 0.6.0."""
+"""The literal sentences that release 0.6.0 has stored."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import pytest
 
 from idunno.models.findings import Finding, Gain, Kind, Remedy
 from idunno.models.hosted.config import NO_CONFIG, ModelConfig
-from idunno.planner.compat import causes_in, refusal_findings, stored_findings
 from idunno.planner.runs.supplied import unsupplied
+from idunno.planner.stored_findings import stored_findings
 
 LOST = "compose.yaml: the volume a:/data is not mounted, and what the app writes ends with its process"
 KEEPS = "`idunno config NAME --volume 'a b' --volume data` keeps what it writes from then on"
@@ -45,38 +45,6 @@ SETTINGS = {
         volumes=("a b", "data")
     ),
 }
-PROGRAMS, RELAX, FETCH = Remedy(container=Gain.PROGRAMS), Remedy(relax=True), Remedy(fetch=True)
-REFUSALS = {
-    "the sandbox refused to start the program sox (app.py line 3): a model can start only threads": PROGRAMS,
-    "the sandbox refused the program sox, which the code looks for: a model can start only threads": PROGRAMS,
-    "the sandbox refused a child process, by fork or multiprocessing: a model can start only threads": PROGRAMS,
-    "the sandbox refused a connection to port 25: to allow it, deploy with `--network 80,25`": Remedy(ports=(80, 25)),
-    "the container was refused a download: to store its files in the version, deploy with `--fetch`": FETCH,
-    "offline mode has refused a call of an API: to let it call Hugging Face, deploy with "
-    "`--env HF_HUB_OFFLINE=0` and `--network 443`": Remedy(ports=(443,), env=(("HF_HUB_OFFLINE", "0"),)),
-    "the sandbox refused a UDP socket: a model can use only TCP, to the ports of `--network`": Remedy(),
-}
-FAILURES = {
-    "KeyError: 1; .python-version: the project declares Python 3.8, but idunno runs on Python 3.11": [Gain.PYTHON],
-    "pylock.toml is for Python >=3.13, but the worker has Python 3.11.7": [Gain.PYTHON],
-    "KeyError: 1; m.pkl was saved with scikit-learn 0.22, but 1.5.0 is installed": [Gain.PYTHON],
-    "ImportError: libGL.so.1: cannot open shared object file": [Gain.SYSTEM_PACKAGES, Gain.OWN_IMAGE],
-    "the workers' index has no wheel that works on Python 3.11 for a==1": [Gain.ANY_PACKAGES],
-    "ERROR: only wheels for Python 3.11 are installed": [Gain.ANY_PACKAGES],
-    "the worker's pip lacks the project's index at a.test": [Gain.ANY_PACKAGES],
-    "the volume cannot be used: only a container can have the absolute volume path /a": [Gain.VOLUME_PATH],
-    "ModuleNotFoundError: No module named 'cv2.data'": [Gain.IMPORTED, Gain.OWN_IMAGE],
-    "OperationalError: unable to open database file": [Gain.OWN_IMAGE],
-    "ValueError: try --relax, --network 22 or --volume a": [],
-}
-OPTIONS = {
-    "deploy with --relax for the nearest releases that work": RELAX,
-    "if its pins do not work together, deploy it with --relax": RELAX,
-    "ERROR: ResolutionImpossible; --relax may find releases that fit": RELAX,
-    "--group and --extra select more, and --relax adds dependencies that it lacks": RELAX,
-    "OSError: a: to let it connect over TCP, deploy it with `--network 5432`": Remedy(ports=(5432,)),
-    "the version's fetched files cannot be used, because a: deploy it with `--fetch`": FETCH,
-}
 
 
 @pytest.mark.parametrize(("line", "gain"), DIFFERENCES.items())
@@ -95,20 +63,3 @@ def test_a_setting_ends_a_stored_difference(line, config):
 def test_another_wording_needs_its_data():
     finding = Finding(Kind.VARIABLE, "compose.yaml", "A is missing", subject="A")
     assert stored_findings([str(finding)], [finding]) == [finding]
-
-
-@pytest.mark.parametrize(("line", "remedy"), REFUSALS.items())
-def test_a_refusal_has_its_remedy(line, remedy):
-    assert [(str(one), one.remedy) for one in refusal_findings([line], [])] == [(line, remedy)]
-
-
-@pytest.mark.parametrize(("reason", "gains"), FAILURES.items())
-def test_a_failure_has_its_gains(reason, gains):
-    causes = causes_in(f"a version 1 failed: {reason}")
-    assert [one.remedy.container for one in causes] == gains
-    assert all(one.subject == "cv2" for one in causes if one.remedy.container == Gain.IMPORTED)
-
-
-@pytest.mark.parametrize(("reason", "remedy"), OPTIONS.items())
-def test_a_failure_has_its_option(reason, remedy):
-    assert [one.remedy for one in causes_in(f"a version 1 failed: {reason}")] == [remedy]
