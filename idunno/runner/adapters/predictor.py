@@ -252,7 +252,8 @@ class PredictorModel(Model):
             raise ModelFailed(encode_error(500, "INTERNAL_ERROR", reason(error, self._folder))) from error
         if found.cause is not None:
             self.on_error(found.cause)
-            raise ModelFailed(encode_error(found.status, found.error_code, reason(found.cause, self._folder)))
+            text = encode_error(found.status, found.error_code, reason(found.cause, self._folder))
+            raise ModelFailed(text) from found.cause
         if found.status != 200:
             raise InvalidArgument(encode_error(found.status, found.error_code, found.text))
         declared = (parameter.name for parameter in context.signature.parameters)
