@@ -134,7 +134,7 @@ async def raise_version(node: Path) -> tuple[int, str]:
     """Raise the state machine version to the newest one that all of its nodes support.
 
     Returns the version that is in use now, and the reason why it is not newer ("" when it is the
-    newest). A node of an older release, or one that is away, holds it back. A later `up` or
+    newest). A node of 0.8.0, or one that is away, holds it back. A later `up` or
     `idunno upgrade` raises it then.
     """
     view = await view_of(node)

@@ -8,11 +8,15 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from idunno.base.errors import NoQuorum
 from idunno.base.ids import Index
 from idunno.consensus.core.voters import names_voters
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
-from tests.support.state_machine import machine_from, snapshot_of
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION_FLOOR
+from idunno.node.members.version_floor import reach_floor
+from tests.support.state_machine import N1, SYSTEM, machine_from, snapshot_of
+from tests.unit.coordinator.fakes import FakeCluster, FakeNode
 
 LOG = Path(__file__).parent / "data" / "version-4.log.xz"
 """Entries as commit c815427 wrote them: a random history, and every command once from each role."""
@@ -25,6 +29,12 @@ DIGESTS = {
 }
 """By that commit, behind so many entries. They never change: nodes of both releases compare
 them."""
+DIGESTS_5 = {
+    1000: "8f0fc5c84d909a37468ef71e34a7112c05c99cca1317872358295f026c384f00",
+    2000: "978aff59c93ee4c27e0f4c0c14e2213ec7206574b52930e7baa37cb989212095",
+}
+LOG_5 = LOG.with_name("version-5.log.xz")
+"""A random history by release 0.2.0, up to version 5."""
 LOG_6 = LOG.with_name("version-6.log.xz")
 """The same by commit e2d7df0b, from version 4 up to 6. It has what version 7 changes: a model of an
 application is undeployed, and another user takes its name."""
@@ -80,6 +90,7 @@ def _log(path: Path = LOG) -> list[bytes]:
     ("path", "digests", "version"),
     [
         (LOG, DIGESTS, 4),
+        (LOG_5, DIGESTS_5, 5),
         (LOG_6, DIGESTS_6, 6),
         (LOG_7, DIGESTS_7, 7),
         (LOG_8, DIGESTS_8, 8),
@@ -87,7 +98,7 @@ def _log(path: Path = LOG) -> list[bytes]:
         (LOG_10, DIGESTS_10, 10),
         (LOG_11, DIGESTS_11, 11),
     ],
-    ids=["4", "6", "7", "8", "9", "10", "11"],
+    ids=["4", "5", "6", "7", "8", "9", "10", "11"],
 )
 def test_a_log_makes_the_machine_that_its_own_release_made(path, digests, version) -> None:
     whole, restored = ClusterStateMachine(), ClusterStateMachine()
@@ -100,6 +111,25 @@ def test_a_log_makes_the_machine_that_its_own_release_made(path, digests, versio
             assert restored.digest().hex() == digests[index], f"restored behind entry {index}"
     assert whole.index == max(digests)
     assert whole.roster.machine_version == version
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("version", range(4, STATE_MACHINE_VERSION_FLOOR + 1))
+async def test_a_node_raises_the_version_of_each_log_to_the_floor_and_commands_wait_for_it(version) -> None:
+    cluster = FakeCluster(log=_log(LOG.with_name(f"version-{version}.log.xz")))
+    cluster.nodes[N1] = FakeNode(cluster, N1)
+    cluster.lead(N1)
+    coordinator, entries = cluster.nodes[N1].coordinator, len(cluster.log)
+    is_older = version < STATE_MACHINE_VERSION_FLOOR
+    if is_older:
+        with pytest.raises(NoQuorum):
+            await coordinator.propose(c.TakeDigest(), actor=SYSTEM, timeout_s=1)
+
+    await reach_floor(coordinator, peers=None, members=list)
+
+    assert len(cluster.log) == entries + is_older
+    assert machine_from(snapshot_of(coordinator.machine)).roster.machine_version == STATE_MACHINE_VERSION_FLOOR
+    await coordinator.propose(c.TakeDigest(), actor=SYSTEM, timeout_s=1)
 
 
 def test_that_log_has_every_command_of_its_release_done_and_refused() -> None:

@@ -14,7 +14,11 @@ import pytest
 from idunno.base.errors import Conflict, Corrupt, IdunnoError, InvalidArgument
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.commands import AddToken, BeginPut, SetPresence
-from idunno.coordinator.state_machine.schema.records import TokenRecord
+from idunno.coordinator.state_machine.schema.records import (
+    STATE_MACHINE_VERSION_FLOOR,
+    STATE_MACHINE_VERSION_MIN,
+    TokenRecord,
+)
 from idunno.node.admin.recover import Report, recover
 from idunno.node.directory.identity import DECIDED, DirectoryLock, load_identity, load_peers, load_secrets
 from idunno.node.members.recovered_cluster import is_verified, load_succession
@@ -352,3 +356,16 @@ def test_old_tokens_and_users_are_worth_nothing(five: Remains) -> None:
     machine, _ = machine_of(five.directories[3])
     assert [known.token for known in machine.roster.tokens()] != ["5f3a9c"]
     assert all(known.role == "node" for known in machine.roster.tokens())
+
+
+def test_a_cluster_of_an_old_version_is_recovered_at_the_floor(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("idunno.node.admin.init_and_join.STATE_MACHINE_VERSION", STATE_MACHINE_VERSION_MIN)
+    remains = Remains(tmp_path / "old", 3)
+    remains.append(range(3), [(1, put_small("tiny", b"tiny"))])
+    assert machine_of(remains.directories[0])[0].roster.machine_version == STATE_MACHINE_VERSION_MIN
+
+    recover(remains.directories[:1], yes)
+
+    machine, _ = machine_of(remains.directories[0])
+    assert machine.roster.machine_version == STATE_MACHINE_VERSION_FLOOR
+    assert machine.namespace.find("tiny") is not None

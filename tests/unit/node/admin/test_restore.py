@@ -9,8 +9,8 @@ import pytest
 from idunno.base.errors import Conflict, Corrupt, IdunnoError, InvalidArgument, Unauthenticated
 from idunno.coordinator import backup_file as b
 from idunno.coordinator.state_machine.schema.commands import BeginPut, DeleteFile
-from idunno.coordinator.state_machine.schema.records import UserRecord
-from idunno.node.admin.restore import restore
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION_FLOOR, UserRecord
+from idunno.node.admin.restore import read_backup, restore
 from idunno.node.directory.config import NodeConfig, load_config
 from idunno.node.directory.identity import DECIDED, UP_FILE, load_identity, load_peers, load_secrets
 from idunno.wire.certificates import is_key_of
@@ -63,6 +63,22 @@ def test_into_a_new_directory(old: Remains, backup: Path, tmp_path: Path) -> Non
     secrets = load_secrets(directory)
     assert is_key_of(secrets.certificate_pem, secrets.key_pem)
     assert machine.roster.cluster_key == secrets.cluster_key != before.roster.cluster_key
+
+
+@pytest.mark.parametrize("version", range(4, 12))
+def test_the_backup_of_each_release_is_restored_at_the_floor(version: int, tmp_path: Path) -> None:
+    """Each release has stored two versions of `notes`, deployed `iris`, and run `snapshot`."""
+    path = Path(__file__).parent / "data" / f"version-{version}.backup"
+    stored = read_backup(path, None, "")
+    assert stored.head.machine_version == version
+
+    done = restore(path, [tmp_path / "new"], new=CONFIG)
+
+    machine, _ = machine_of(tmp_path / "new")
+    assert machine.roster.machine_version == done["machine_version"] == STATE_MACHINE_VERSION_FLOOR
+    assert (list(machine.namespace.each()), done["versions_lost"]) == (list(stored.machine.namespace.each()), 0)
+    assert [model.model for model in machine.registry.models()] == ["iris"]
+    assert b"second" in b"".join(path.read_bytes() for path in (tmp_path / "new" / "small").glob("*.seg"))
 
 
 def test_what_the_trash_holds_can_be_restored_for_a_day_however_old_the_backup_is(
