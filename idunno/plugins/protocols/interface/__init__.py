@@ -1,6 +1,6 @@
 """All that a protocol may import of idunno (docs/internals/gateway.md#foreign-protocols).
 
-serving   begin here: the contract, the `Gateway` that a protocol gets, requests and predictions
+serving   begin here: `Protocol`, the `Gateway` that it gets, requests and predictions
 data      errors, signatures and rows. It does no I/O, so a protocol's `core/` imports only this
 cluster   for management APIs: what they need besides the Python client
 http2     for a protocol with connections of its own. It loads h2

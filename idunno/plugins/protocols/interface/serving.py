@@ -1,4 +1,4 @@
-"""The contract between the gateway and a protocol, which imitates another system's API.
+"""What the gateway and a protocol offer each other. A protocol imitates another API.
 
 Rule 1: a protocol stores nothing. It translates requests into predictions and calls of the Python
         client, and translates the results back.
