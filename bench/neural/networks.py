@@ -37,6 +37,7 @@ from idunno.models.kinds.folders import repository_at
 from idunno.models.kinds.repositories import Choices
 from idunno.models.signature import ImagePreprocessing
 from idunno.plugins.runtimes.export import graphs, images
+from idunno.plugins.runtimes.registry import locate_conversion
 
 ROUNDS = 7
 
@@ -59,7 +60,7 @@ def exported(folder: str) -> Callable[[Any], Any]:
     options = ort.SessionOptions()
     options.intra_op_num_threads, options.log_severity_level = 1, 3
     with tempfile.TemporaryDirectory(prefix="idunno-bench-") as made:
-        import_object(selection.conversion.function)(Path(folder), Path(made), selection.settings)
+        import_object(locate_conversion(selection.conversion.function))(Path(folder), Path(made), selection.settings)
         session = ort.InferenceSession(Path(made, "model.onnx"), options)
     return lambda pixels: session.run(None, {images.INPUT.name: np.asarray(pixels)})[0]
 

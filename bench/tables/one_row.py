@@ -306,7 +306,7 @@ def main() -> None:
     options = parser.parse_args()
     warnings.simplefilter("ignore")
     for module in ("in_place.accelerator", "sklearn.load"):  # once, and not in each fork
-        import_module(f"idunno.runtimes.{module}")
+        import_module(f"idunno.plugins.runtimes.{module}")
     chosen = [case for case in cases() if any(word in case.name for word in options.only)]
     gc.freeze()
     gc.set_threshold(GC_THRESHOLD)

@@ -17,7 +17,7 @@ import msgspec
 from idunno.base.errors import Corrupt
 from idunno.models import results
 from idunno.models.results import CellPath, CellType, Mark, OutputColumn
-from idunno.models.signature import JSON
+from idunno.models.signature import JSON, type_name
 
 JSON_NUMBERS: Final = {"float64": float, "int64": int, "bool": bool}
 """The types of numpy that a reader of JSON arrives at by itself."""
@@ -105,7 +105,7 @@ def _find_marks(value: Any, path: CellPath, paths: dict[CellType, list[CellPath]
         paths.setdefault(value.type, []).append(path)
     elif hasattr(value, "dtype"):
         _find_marks(value.tolist(), path, paths)
-        if (name := results.type_name(value.dtype)) in results.CODES and name not in JSON_NUMBERS:
+        if (name := type_name(value.dtype)) in results.CODES and name not in JSON_NUMBERS:
             paths.setdefault(CellType(name), []).append(path)
 
 

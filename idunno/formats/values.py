@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 from idunno.formats import typed_cells
 from idunno.models import results
 from idunno.models.results import Block, CellType
-from idunno.models.signature import JSON
+from idunno.models.signature import JSON, type_name
 
 if TYPE_CHECKING:
     import numpy.typing as npt
@@ -53,7 +53,7 @@ def as_list(values: Values, *, typed: bool = False) -> list[Any]:
     if isinstance(values, list):
         return values
     numbers: list[Any] = values.tolist()
-    return _typed_numbers(results.type_name(values.dtype), numbers) if typed else numbers
+    return _typed_numbers(type_name(values.dtype), numbers) if typed else numbers
 
 
 def as_columns(values: Values) -> dict[str, Any]:

@@ -16,11 +16,9 @@ from idunno.local.forks import may_have_lost_threads
 from idunno.local.in_child import InChild
 from idunno.local.in_process import InProcess
 from idunno.local.messages import Load
-from idunno.models.kinds.contents import pieces
+from idunno.models import kinds
 from idunno.models.signature import Signature
-from idunno.plugins.runtimes.sklearn.load import is_alone
 
-BOOSTERS: Final = frozenset(("xgboost", "lightgbm", "catboost"))
 ON_ONNXRUNTIME: Final = frozenset(("onnx", "encoder"))
 NO_TELEMETRY: Final = "ORT_DISABLE_TELEMETRY"
 
@@ -46,12 +44,11 @@ def place(kind: str, folder: Path, signature: Signature | None) -> Placed:
 
 
 def _fits_in_process(kind: str, folder: Path) -> bool:
-    """Other loaders change the working directory, `sys.path`, `__main__` or the environment. Spark
+    """Most loaders change the working directory, `sys.path`, `__main__` or the environment. Spark
     ML has regular expressions, which only a child's timeout can end."""
-    if kind == "onnx":  # this operator may need $LOCPATH (plugins/runtimes/onnx/session.py)
-        graphs = folder.glob("*.onnx")
-        return not any(b"StringNormalizer" in piece for path in graphs for piece in pieces(path))
-    return kind in BOOSTERS or (kind == "sklearn" and is_alone(folder) and not variables_of(folder))
+    if kind not in kinds.BUILT_IN or not kinds.kind(kind).fits_in_process(folder):
+        return False
+    return kind in kinds.WITHOUT_CODE or not variables_of(folder)
 
 
 def _threads() -> int:

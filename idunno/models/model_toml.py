@@ -265,6 +265,14 @@ def timeouts(folder: Path) -> Timeouts:
     return Timeouts(settings.timeout_s or CALL_S, settings.load_timeout_s or LOAD_S)
 
 
+def with_labels(folder: Path, labels: list[str], top_k: int) -> str:
+    """The folder's own model.toml, if there is one, after those of these settings that it lacks."""
+    own, path = of_folder(folder), folder / NAME
+    lines = [] if own.labels or own.labels_file else [f"labels = {toml_value(labels)}"]
+    lines += [f"top_k = {top_k}"] if own.top_k is None else []
+    return "\n".join([*lines, document_text(path.read_bytes()) if path.exists() else ""])
+
+
 def write(signature: Signature) -> str:
     """The signature as a model.toml with comments."""
     specs = [*signature.inputs, *signature.outputs]

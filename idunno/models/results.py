@@ -10,7 +10,6 @@ from __future__ import annotations
 import math
 import struct
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from functools import lru_cache
 from itertools import islice
 from typing import IO, Annotated, Any, Final, TypeAlias
 
@@ -133,12 +132,6 @@ def column_labels(signature: Signature) -> tuple[str, ...]:
 def are_few(labels: Sequence[str]) -> bool:
     """Whether routes and tasks may carry them."""
     return len(labels) <= WIDTH_MAX and sum(map(len, labels)) <= LABEL_CHARACTERS_MAX
-
-
-@lru_cache(maxsize=64)
-def type_name(dtype: Any) -> str:
-    """The name of a type of numpy, which takes microseconds to format it."""
-    return str(dtype.name)
 
 
 def encode(block: Block) -> bytes:

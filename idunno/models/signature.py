@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import math
+from functools import lru_cache
 from typing import Any, Final
 
 import msgspec
@@ -366,3 +367,9 @@ def fits_labels(spec: TensorSpec, count: int) -> bool | None:
     if count in last or row_size(spec) == count:
         return True
     return None if None in last else False
+
+
+@lru_cache(maxsize=64)
+def type_name(dtype: Any) -> str:
+    """The name of a type of numpy, which takes microseconds to format it."""
+    return str(dtype.name)

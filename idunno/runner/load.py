@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, TypeAlias
 
 from msgspec.structs import replace
 
@@ -25,6 +25,7 @@ from idunno.models.kinds.run_files import RunFiles
 from idunno.models.kinds.usage import files_below
 from idunno.models.signature import Signature
 from idunno.models.timeouts import app_timeout_s
+from idunno.plugins.runtimes import registry
 from idunno.runner import old_pickles, relaxed
 from idunno.runner.adapters.code_errors import reason
 from idunno.runner.adapters.plugin import PluginModel
@@ -33,12 +34,10 @@ from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.interface.causes import report_cause, report_exception
 from idunno.runner.interface.model import Model, SelfDescribing
 from idunno.runner.interface.tracebacks import print_traceback
-from idunno.runner.patching import hooks
 from idunno.runner.signatures.example import example_of, with_example, with_names
 from idunno.runner.signatures.inferred import infer_signature
 from idunno.runner.signatures.releases import ReleaseWatch, refuse_pickles
 
-ACCELERATOR: Final = "idunno.plugins.runtimes.in_place.accelerator:Accelerator"
 OnParts: TypeAlias = Callable[[list[ModelPart]], None]
 
 
@@ -124,7 +123,7 @@ def _load(
     path, signature = setup.folder, setup.signature
     in_place = on_parts is not None and model_kind.runs_code and _allows_in_place(setup)
     if in_place:
-        hooks.install()
+        registry.install_hooks()
     with _running_code(path) if model_kind.runs_code else nullcontext():
         if model_kind.runs_code:
             _prepare_imports(path)
@@ -132,12 +131,8 @@ def _load(
         if model_kind.runs_code and getattr(loaded, "form", "") == "frame":
             import pandas  # noqa: F401 - a deploy fails without it, not the first row
     model = adapt(loaded, path)
-    if in_place:
-        # A model file's objects last. If it is compiled whole, they get only the declined calls.
-        eager = isinstance(loaded, Predictor) and bool(loaded.execution) and loaded.fast is None
-        hooks.accelerator = accelerator = import_object(ACCELERATOR)(setup.on_mismatch, on_parts, eager=eager)
-        if isinstance(loaded, Predictor) and loaded.form == "frame" and loaded.fast is None:
-            accelerator.read_boosters()
+    if in_place and on_parts is not None:
+        registry.start_accelerator(loaded, setup.on_mismatch, on_parts)
     if signature is None:
         signature = (
             infer_signature(model_kind.name, model, setup) if isinstance(model, PredictorModel) else model.describe()

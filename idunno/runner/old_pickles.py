@@ -11,7 +11,7 @@ from importlib.abc import Loader
 from importlib.machinery import ModuleSpec
 from typing import Any, Final
 
-from idunno.runner.signatures.functions import signature_of
+from idunno.runner.interface.model_code import signature_of
 
 _MADE_PRIVATE: Final = """decomposition.pca ensemble.bagging ensemble.forest ensemble.weight_boosting linear_model.base
 linear_model.coordinate_descent linear_model.logistic linear_model.passive_aggressive linear_model.ridge

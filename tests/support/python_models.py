@@ -19,6 +19,7 @@ from idunno.models.kinds import find_model, import_object, settings_of
 from idunno.models.kinds.repositories import Choices, Conversion
 from idunno.models.openai import ApiError
 from idunno.models.options import Options, encode
+from idunno.plugins.runtimes.registry import locate_conversion
 from idunno.runner.interface.calls import Calls
 from idunno.runner.interface.model import handler_of
 from idunno.runner.main import ModelRunner
@@ -31,7 +32,7 @@ def convert(conversion: Conversion, folder: Path) -> None:
     """What a deploy has a worker do to the files of a model, but in this process."""
     made = folder.with_name(f"{folder.name}-made")
     made.mkdir()
-    import_object(conversion.function)(folder, made, settings_of(folder)[0])
+    import_object(locate_conversion(conversion.function))(folder, made, settings_of(folder)[0])
     for name in conversion.replaces:
         (folder / name).unlink(missing_ok=True)
     shutil.copytree(made, folder, dirs_exist_ok=True, copy_function=os.replace)

@@ -44,7 +44,7 @@ DEFINE_ALIASES = {
     "idunno/models/batching.py": "made-up",
     "idunno/models/signature.py": "picture",
     "idunno/runner/interface/signature.py": "picture",
-    "idunno/plugins/runtimes/onnx/load.py": "picture",
+    "idunno/runner/signatures/graphs.py": "picture",
     "idunno/plugins/runtimes/encoder/tokens.py": "processors",  # a module of tokenizers
     "idunno/plugins/runtimes/encoder/answers.py": "questions",  # the input of question answering
     "idunno/plugins/runtimes/export/text_side.py": "processors",

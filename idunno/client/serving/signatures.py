@@ -261,7 +261,7 @@ def vectors_notice(model: str, before: int, old: Signature, version: int, new: S
 
 def deploy_notices(model: str, signature: Signature) -> Iterator[str]:
     """One-line notices for the user who has deployed a model."""
-    from idunno.models.kinds.usage import EXPECT
+    from idunno.models.kinds.interface import EXPECT
 
     for mismatch in signature.mismatches or ():
         yield f"warning: {model} may predict otherwise than where it was trained, because {mismatch}; {EXPECT}"

@@ -11,13 +11,10 @@ from typing import Final
 from idunno.base.errors import InvalidArgument
 from idunno.models import configs, model_toml
 from idunno.models.kinds.files import REQUIREMENTS
-from idunno.plugins.runtimes.mlflow import find as mlflow
-from idunno.plugins.runtimes.mlserver import find as mlserver
-from idunno.plugins.runtimes.onnx import find as onnx
-from idunno.plugins.runtimes.tensorflow import find as tensorflow
+from idunno.plugins.runtimes import registry
 from idunno.runtimes.python import find as python
 
-OF_A_FOLDER: Final = (mlflow.DESCRIPTION, mlserver.SETTINGS, tensorflow.GRAPH)
+OF_A_FOLDER: Final = tuple(registry.FOLDER_MARKERS.values())
 """Files that stand for the folder that they are in."""
 
 
@@ -44,7 +41,7 @@ def _named_by(path: Path, model: Path) -> Iterable[str]:
             settings = model_toml.read(path.read_bytes())
             return [name for name in (settings.labels_file, settings.example) if name]
         if path == model and path.suffix.lower() == ".onnx":
-            return onnx.external_data(path)
+            return registry.onnx_external_data(path)
         if path.suffix == model.suffix == ".py":
             return sorted(name for name in python.path_candidates(python.parsed(path)) if not name.startswith("."))
     return []

@@ -33,7 +33,7 @@ from idunno.features.watched_folder.api import RECORD_FILE, SKIPPED, Entry, read
 from idunno.models.kinds import find_model
 from idunno.models.kinds.contents import is_misnamed, true_suffix
 from idunno.models.kinds.files import FILES_MAX, walk
-from idunno.plugins.runtimes.mlserver.find import stated_name
+from idunno.plugins.runtimes.registry import mlserver_name
 
 SCAN_S: Final = 0.5
 QUIET_S: Final = 2.0
@@ -112,7 +112,7 @@ class ModelFolder:
     def _name_of(self, path: Path) -> str:
         """MLServer's settings name a model, unless it is already served under its folder's name."""
         model = _model_of(path)
-        return model if model in self.record.deployed else stated_name(path) or model
+        return model if model in self.record.deployed else mlserver_name(path) or model
 
     def _entries_of(self, files: Iterable[Path]) -> set[str]:
         return {file.relative_to(self._folder).parts[0] for file in files if file.is_relative_to(self._folder)}

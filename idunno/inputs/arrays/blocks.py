@@ -28,7 +28,17 @@ from idunno.inputs.tables.typed import frame_of
 from idunno.inputs.tensors.columns import input_arrays
 from idunno.models import envelopes, results
 from idunno.models.plans import Plan
-from idunno.models.signature import DATETIME, JSON, TEXT, Column, Signature, TensorSpec, takes_frame, takes_raw
+from idunno.models.signature import (
+    DATETIME,
+    JSON,
+    TEXT,
+    Column,
+    Signature,
+    TensorSpec,
+    takes_frame,
+    takes_raw,
+    type_name,
+)
 
 
 class BlockReader(Reader):
@@ -129,7 +139,7 @@ class BlockReader(Reader):
 
     def _keep_types(self, columns: list[Values]) -> None:
         """Tell an estimator the precision of its columns, as a Parquet file does."""
-        types = (results.type_name(one.dtype) if isinstance(one, np.ndarray) else "" for one in columns)
+        types = (type_name(one.dtype) if isinstance(one, np.ndarray) else "" for one in columns)
         self.origin = Origin(types=tuple(types))
 
 

@@ -28,7 +28,8 @@ from idunno.models.kinds.interface import Kind, ModelFile
 from idunno.models.kinds.releases import preferring
 from idunno.models.kinds.repositories import CONFIG, Choices, Conversion, Repository, Selection
 from idunno.models.kinds.run_files import RunFiles
-from idunno.models.kinds.unknown import NoSingleModel, incomplete, refusal, unsupported
+from idunno.models.kinds.unknown import NoSingleModel, incomplete, needs_own_server, refusal, unsupported
+from idunno.plugins.runtimes import registry
 
 if TYPE_CHECKING:
     from idunno.models.fetched.archives import FetchedFiles
@@ -37,26 +38,12 @@ if TYPE_CHECKING:
 GROUP: Final = "idunno.kinds"
 WITHOUT_CODE: Final = frozenset(("xgboost", "lightgbm", "catboost", "onnx", "sparkml"))
 """Their loaders import and evaluate nothing of a model's files. Any other kind may."""
-WITH_OWN_STEPS: Final = frozenset(("python", "mlflow", "bentoml", "mlserver", "torchserve"))
+WITH_OWN_STEPS: Final = frozenset(("python", *registry.WRAPPING_KINDS))
 """Their owner has said how an input reaches the model, so no other file of a folder is needed."""
 BUILT_IN: Final = {
-    "mlserver": "idunno.plugins.runtimes.mlserver.find:KIND",
-    "mlflow": "idunno.plugins.runtimes.mlflow.find:KIND",
-    "bentoml": "idunno.plugins.runtimes.bentoml.find:KIND",
-    "torchserve": "idunno.plugins.runtimes.torchserve.find:KIND",
+    **registry.WRAPPING_KINDS,
     "python": "idunno.runtimes.python.find:KIND",
-    "onnx": "idunno.plugins.runtimes.onnx.find:KIND",
-    "tensorflow": "idunno.plugins.runtimes.tensorflow.find:SAVED_MODEL",
-    "keras": "idunno.plugins.runtimes.tensorflow.find:KERAS",
-    "pytorch": "idunno.plugins.runtimes.pytorch.find:KIND",
-    "xgboost": "idunno.plugins.runtimes.boosters.find:XGBOOST",
-    "lightgbm": "idunno.plugins.runtimes.boosters.find:LIGHTGBM",
-    "catboost": "idunno.plugins.runtimes.boosters.find:CATBOOST",
-    "sklearn": "idunno.plugins.runtimes.sklearn.find:KIND",
-    "gguf": "idunno.plugins.runtimes.gguf.find:KIND",
-    "whisper": "idunno.plugins.runtimes.whisper.find:KIND",
-    "encoder": "idunno.plugins.runtimes.encoder.find:KIND",
-    "sparkml": "idunno.plugins.runtimes.sparkml.find:KIND",
+    **registry.LIBRARY_KINDS,
     "upstream": "idunno.runtimes.upstream.find:KIND",
     "web": "idunno.runtimes.web.find:KIND",
 }
@@ -193,9 +180,7 @@ def find_model(path: Path, api: str = "", choices: Choices | None = None) -> Fou
         found = _selected(path, api, choices)
     if found is None:
         if why := unsupported(repository_at(path), choices):
-            raise Refusal.outside_container(
-                Gain.OWN_SERVER, "; ".join([f"{path} cannot be served as it is: {why}", *notes])
-            )
+            raise needs_own_server("; ".join([f"{path} cannot be served as it is: {why}", *notes]))
         raise NoSingleModel.outside_container(Gain.OWN_SERVER, "; ".join([refusal(path), *notes]))
     return found
 

@@ -17,8 +17,6 @@ from idunno.base.errors import InvalidArgument
 PIECE: Final = 1024 * 1024
 OVERLAP: Final = 256
 """The bytes that two chunks share, so that a short string is complete in one of them."""
-MEMBER_BYTES_MAX: Final = 64 * 1024 * 1024
-"""The most that is read of a metadata file in an archive."""
 DAMAGED: Final = (zipfile.BadZipFile, gzip.BadGzipFile, zlib.error, lzma.LZMAError, EOFError)
 _COMPRESSED: Final[dict[bytes, Callable[[Path], Any]]] = {
     b"\x1f\x8b": gzip.open,
@@ -51,12 +49,6 @@ _SYNONYMS: Final = (
 def head(path: Path, size: int = 4096) -> bytes:
     with open(path, "rb") as file:
         return file.read(size)
-
-
-def tail(path: Path, size: int = 4096) -> bytes:
-    with open(path, "rb") as file:
-        file.seek(max(0, path.stat().st_size - size))
-        return file.read()
 
 
 def is_pickle(path: Path) -> bool:
@@ -114,25 +106,3 @@ def readable(path: Path) -> Iterator[None]:
         yield
     except DAMAGED as error:
         raise InvalidArgument(f"{path} is truncated or damaged ({error}): save or copy it again") from error
-
-
-def members(path: Path, pattern: str) -> dict[str, bytes]:
-    """The members of a zip archive whose names match. Raises InvalidArgument."""
-    found = {}
-    with readable(path), zipfile.ZipFile(path) as archive:
-        for name in archive.namelist():
-            if re.fullmatch(pattern, name):
-                with archive.open(name) as member:
-                    found[name] = member.read(MEMBER_BYTES_MAX)
-    return found
-
-
-def first(pattern: bytes, content: bytes) -> str:
-    """The first group of the first match; "" if there is none."""
-    found = re.search(pattern, content, re.MULTILINE)
-    return found[1].decode(errors="replace") if found else ""
-
-
-def yaml_value(content: bytes, key: str) -> str:
-    """The first plain value of this key, in YAML that a library has written."""
-    return first(rb"^\s*%b: +(.*)" % key.encode(), content).strip().strip("'\"")

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from pathlib import Path
 from typing import Final
@@ -19,7 +19,6 @@ from idunno.models.findings import Gain
 from idunno.models.kinds.ignore_file import IGNORE, IgnoreFile
 from idunno.models.kinds.interface import Found, ModelFile
 from idunno.models.kinds.unknown import NoSingleModel
-from idunno.models.requirements.lines import lines_in, merged, name_of
 
 REQUIREMENTS: Final = "requirements.txt"
 FILES_MAX: Final = 998
@@ -123,14 +122,6 @@ def only_file(path: Path, fits: Callable[[Path], bool]) -> Path | None:
     return found[0] if found else None
 
 
-def only_of_format(path: Path, *suffixes: str) -> Path | None:
-    """As `only_file`. A single file counts by its content. In a folder only names count, since any
-    cache or backup there may be a pickle."""
-    from idunno.models.kinds.contents import true_suffix  # too heavy for a starting node
-
-    return only_file(path, lambda one: (true_suffix(one) if one == path else one.suffix.lower()) in suffixes)
-
-
 def unused_list_note(model: Path) -> str:
     how = f"deploy its folder, or name it {model.stem}.{REQUIREMENTS}"
     return f"{model.parent / REQUIREMENTS} is not used for a single file: {how}"
@@ -145,14 +136,3 @@ def found_file(path: Path, model: Path, requirements: Iterable[str] = (), api: s
     if beside.is_file() and all(file.name != REQUIREMENTS for file in files):
         notes.append(unused_list_note(model))
     return Found(files, model.name, api, list(requirements), notes)
-
-
-def with_packages(files: Sequence[ModelFile], needed: Sequence[str], without: str = "") -> list[ModelFile]:
-    """The files, with `needed` (what the model's former server provided) added to requirements.txt,
-    and the package `without` removed. An empty list, for the nodes' own packages, stays empty."""
-    own = next((file.path for file in files if file.name == REQUIREMENTS), None)
-    lines = [] if own is None else lines_in(own)
-    if own is not None and not lines:
-        return list(files)
-    text = "".join(f"{line}\n" for line in merged([line for line in lines if name_of(line) != without], needed))
-    return [*(file for file in files if file.name != REQUIREMENTS), made_file(REQUIREMENTS, text.encode())]

@@ -20,6 +20,8 @@ Form: TypeAlias = Literal["array", "arrays", "frame", "texts", "images", "bytes"
 of strings, Pillow images, bytes or JSON values."""
 ROW_WISE: Final = "its library works row by row"
 """`Predictor.independent` of a model that has only well-known library classes."""
+EXPECT: Final = "`--expect FILE` checks a deploy against your own outputs"
+"""Ends a warning that a model's outputs may be wrong."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,3 +212,6 @@ class Kind:
     opens: Callable[[Mapping[str, Path]], Iterable[str]] | None = None
     """Takes a model's files by name, and returns those that `load` opens. A deploy warns of model
     files that these do not lead to. None: all of them, or for a built-in kind its entry."""
+    fits_in_process: Callable[[Path], bool] = lambda folder: False
+    """Only for built-in kinds: whether loading the model in this folder leaves the process as it
+    is, so that a local model needs no child."""

@@ -8,9 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from importlib import import_module
 from pathlib import Path
-from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
@@ -25,9 +23,7 @@ from idunno.models.requirements import (
     with_preferences,
 )
 from idunno.models.requirements.lines import name_of
-
-READERS: Final = "idunno.plugins.runtimes.releases"
-"""The module that knows the libraries' formats. Like the kinds, it is imported by its name."""
+from idunno.plugins.runtimes import registry
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +69,7 @@ def saved_releases(models: Mapping[str, Path]) -> dict[Release, list[str]]:
     """The releases that model files record, each with the names of its files."""
     found: dict[Release, list[str]] = {}
     for name, path in models.items():
-        for release in import_module(READERS).releases_of(path):
+        for release in registry.releases_of(path):
             found.setdefault(release, []).append(name)
     return found
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from idunno.models.findings import Refusal
+from idunno.models.findings import Gain, Refusal
 from idunno.models.kinds.repositories import CONFIG, Choices, Repository, config_of
 
 BY_CODE: Final = "put a model.py with load(folder) and predict(batch) beside it, and deploy the folder"
@@ -33,6 +33,11 @@ WORKAROUNDS: Final = {
 
 class NoSingleModel(Refusal):
     """A path has no model of a known kind, or several."""
+
+
+def needs_own_server(why: str) -> Refusal:
+    """For files that no kind serves, but that could run in a container with their own server."""
+    return Refusal.outside_container(Gain.OWN_SERVER, why)
 
 
 def refusal(path: Path) -> str:

@@ -26,13 +26,13 @@ from idunno.models.kinds.contents import head, is_pickle, pieces
 from idunno.models.kinds.files import walk
 from idunno.models.kinds.folders import ENTRY, LISTED_MAX
 from idunno.models.kinds.ignore_file import IGNORE
+from idunno.models.kinds.interface import EXPECT
 from idunno.models.kinds.repositories import CONFIG
 from idunno.models.kinds.survey_cache import Section
 from idunno.models.kinds.syntax_trees import per_node, tree_of
 from idunno.models.kinds.unknown import NoSingleModel
 from idunno.models.known import weights
 
-EXPECT: Final = "`--expect FILE` checks a deploy against your own outputs"
 NAMED_MAX: Final = 50
 _PATTERNS: Final = Section[set[str]](size_max=8)
 """By the modules that have them. Several steps of a deploy search the same ones."""

@@ -17,9 +17,10 @@ from idunno.models.findings import Finding, Gain, Kind, Refusal, Remedy
 from idunno.models.kinds import FoundModel, find_model
 from idunno.models.kinds.contents import head
 from idunno.models.kinds.files import model_file, toml_files, unused_list_note
+from idunno.models.kinds.interface import EXPECT
 from idunno.models.kinds.repositories import CONFIG, Choices
 from idunno.models.kinds.unknown import NoSingleModel
-from idunno.models.kinds.usage import EXPECT, is_model_file, is_step, used_files
+from idunno.models.kinds.usage import is_model_file, is_step, used_files
 from idunno.planner.projects import own_servers
 from idunno.planner.projects.drafts import draft_advice
 from idunno.planner.projects.folder import TESTS, TEXT_BYTES_MAX, Folder, joined, parents

@@ -9,6 +9,7 @@ from __future__ import annotations
 import zoneinfo
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
@@ -20,6 +21,7 @@ from idunno.models.columns import listed
 from idunno.models.kinds.interface import Predictor
 from idunno.models.parameters import CONTRIBUTION_KINDS
 from idunno.models.parts import Parts, TensorSpecParts
+from idunno.models.results import are_few
 from idunno.models.signature import (
     BYTES,
     DATETIME,
@@ -33,9 +35,9 @@ from idunno.models.signature import (
     takes_frame,
     takes_raw,
 )
-from idunno.runner.adapters.built_in import BuiltInPredictor
+from idunno.runner.adapters.built_in import BuiltInPredictor, extended
 from idunno.runner.interface.axes import Length
-from idunno.runner.interface.signature import MODEL, TYPES, signature_of
+from idunno.runner.interface.signature import MODEL, TYPES, metadata_files, signature_of
 
 ANY_OUTPUT: Final = TensorSpec("output", JSON, (None,), 0)
 DEFAULT_INPUTS: Final = {
@@ -55,6 +57,11 @@ class _Argument:
     name: str
     type: str
     shape: Sequence[Length]
+
+
+def declared_signature(predictor: Predictor, folder: Path) -> Signature:
+    """What the predictor and the files in its folder declare, before any rows are run."""
+    return signature_for("", extended(predictor), metadata_files(folder))
 
 
 def signature_for(kind: str, predictor: BuiltInPredictor, files: Mapping[str, bytes]) -> Signature:
@@ -137,7 +144,7 @@ def with_declared(signature: Signature, predictor: BuiltInPredictor) -> Signatur
         signature,
         nulls=predictor.form == "frame",
         training=training,
-        classes=tuple(predictor.classes),
+        classes=tuple(predictor.classes) if are_few(predictor.classes) else (),
         stated_version=predictor.stated_version,
         mlflow_version=predictor.mlflow_version,
         parameters=tuple(predictor.parameters),

@@ -15,6 +15,7 @@ from idunno.inputs.common.rows import RowId
 from idunno.models import results
 from idunno.models.block_joiner import BlockJoiner
 from idunno.models.results import Block, OutputColumn
+from idunno.models.signature import type_name
 from idunno.runner.encoders.json import ENCODE_ERRORS
 from idunno.runner.encoders.tensors import is_uniform
 from idunno.runner.interface.model import Results
@@ -78,7 +79,7 @@ def output_columns(columns: Mapping[str, Column], *, typed: bool = False) -> lis
 def _output(name: str, column: Column, typed: bool) -> OutputColumn:
     if typed and isinstance(column, list) and isinstance(column[0], np.ndarray | np.number) and is_uniform(column):
         column = np.array(column)  # the rows of several calls
-    if isinstance(column, np.ndarray) and (kind := results.type_name(column.dtype)) in results.CODES and column.size:
+    if isinstance(column, np.ndarray) and (kind := type_name(column.dtype)) in results.CODES and column.size:
         data = column.astype(f"<{results.CODES[kind]}", copy=False).tobytes()
         return OutputColumn(name, kind, list(column.shape[1:]), data)
     return typed_cells.encode(name, as_list(column), typed=typed)

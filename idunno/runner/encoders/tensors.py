@@ -12,8 +12,7 @@ import numpy as np
 from idunno.formats.typed_cells import to_json
 from idunno.inputs.common.rows import Array
 from idunno.ipc.inference import Output
-from idunno.models.results import type_name
-from idunno.models.signature import TensorSpec
+from idunno.models.signature import TensorSpec, type_name
 from idunno.runner.batching.joining import Part, good_parts, join
 from idunno.runner.batching.one_call import in_signature_order
 from idunno.runner.batching.request_batch import Batch

@@ -9,8 +9,7 @@ import numpy as np
 from idunno.base.errors import ModelFailed
 from idunno.formats.typed_cells import JSON_NUMBERS, to_json
 from idunno.inputs.common.rows import Array
-from idunno.models.results import type_name
-from idunno.models.signature import JSON, TEXT, Signature, TensorSpec, row_size
+from idunno.models.signature import JSON, TEXT, Signature, TensorSpec, row_size, type_name
 
 Column: TypeAlias = Array | list[Any]
 """An output, with a part for each row."""

@@ -1,1 +1,1 @@
-"""Hooks into the libraries of a model's own process, for plugins/runtimes/in_place."""
+"""What the hooks into the libraries of a model's own process share."""

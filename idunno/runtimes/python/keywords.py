@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from idunno.models.parameters import shown_default
 from idunno.models.signature import Parameter
-from idunno.runner.signatures.functions import signature_of, without_alias
+from idunno.runner.interface.model_code import signature_of, without_alias
 
 _TYPES: Final = {
     r"str|literal\[('[^']*',?)+\]": "str",

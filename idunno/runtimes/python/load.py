@@ -5,9 +5,7 @@
 from __future__ import annotations
 
 import ast
-import importlib.util
 import inspect
-import os
 import re
 import sys
 from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
@@ -24,8 +22,7 @@ from idunno.models import model_toml
 from idunno.models.kinds.interface import Form, Predictor, Setup
 from idunno.models.signature import TensorSpec
 from idunno.runner.adapters.built_in import extended
-from idunno.runner.signatures.functions import signature_of
-from idunno.runtimes.python.asynchronous import iterated, waited
+from idunno.runner.interface.model_code import imported, iterated, signature_of, waited
 from idunno.runtimes.python.keywords import annotation_of, input_arguments, parameters_of
 from idunno.runtimes.python.row_classes import with_row_classes
 
@@ -185,25 +182,3 @@ def _with_hint(call: Callable[..., Any], parameter: str, batch: Any, /, **params
 
 def _with_list(call: Callable[..., Any], nested: bool, batch: Any, /, **params: Any) -> Any:
     return call(batch.tolist() if nested else list(batch), **params)
-
-
-def enter(folder: Path) -> None:
-    """Let a model's code find its files and modules as if it had been started in `folder`."""
-    os.chdir(folder)
-    sys.dont_write_bytecode = True
-    sys.path.insert(0, str(folder))
-
-
-def imported(path: Path, folder: Path) -> ModuleType:
-    """Import `path` under its own name if that is free: pickles may refer to it."""
-    enter(folder)
-    taken = path.stem in sys.modules or path.stem in sys.stdlib_module_names
-    name = f"model_{path.stem}" if taken else path.stem
-    spec = importlib.util.spec_from_file_location(name, path)
-    if spec is None or spec.loader is None:
-        raise ModelFailed(f"{path.name} is not a Python module")
-    module = sys.modules[name] = importlib.util.module_from_spec(spec)
-    # If it ran as a script to pickle its model, the pickle looks for its classes in __main__.
-    vars(sys.modules["__main__"])["__getattr__"] = partial(getattr, module)
-    spec.loader.exec_module(module)
-    return module

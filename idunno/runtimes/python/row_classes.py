@@ -20,7 +20,7 @@ from typing import Any, Final
 from idunno.base.text import some_of
 from idunno.models.kinds.interface import Predictor, RowsRejected, Setup
 from idunno.runner.adapters.built_in import BuiltInPredictor, public_fields
-from idunno.runner.signatures.functions import signature_of, without_alias
+from idunno.runner.interface.model_code import signature_of, without_alias
 from idunno.runtimes.common import openapi
 
 TRIAL_CHUNKS: Final = 4

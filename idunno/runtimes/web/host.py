@@ -20,9 +20,9 @@ from idunno.models.hosted.web import WSGI_THREADS, WebRequest
 from idunno.runner.hints.board import TRAFFIC
 from idunno.runner.hints.loop import LoopWatch
 from idunno.runner.interface.causes import report_exception
+from idunno.runner.interface.model_code import signature_of
 from idunno.runner.interface.tracebacks import Tracebacks
 from idunno.runner.interface.web import HasLeft, Message, Receive, Send, never_leaves
-from idunno.runner.signatures.functions import signature_of
 from idunno.runner.stop.ending import ENDING
 from idunno.runtimes.web.caught_errors import prints_errors, report_caught_errors
 from idunno.runtimes.web.common.running import RunningApp

@@ -18,7 +18,7 @@ from typing import Any, Final
 from idunno.base.errors import ModelFailed
 from idunno.models.hosted.variables import expanded
 from idunno.models.kinds.launch import Launch, Start
-from idunno.runtimes.python.load import enter
+from idunno.runner.interface.model_code import enter
 
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
 _set_handler: Final = signal.signal

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import partial, wraps
 from typing import Any, Final
 
-from idunno.runner.signatures.functions import signature_of
+from idunno.runner.interface.model_code import signature_of
 from idunno.runtimes.web.serving import Serving
 from idunno.sandbox.child.after_import import Patches
 

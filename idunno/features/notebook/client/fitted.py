@@ -21,9 +21,7 @@ from idunno.features.notebook.client.levels import with_levels
 from idunno.features.notebook.client.packages import Packages
 from idunno.models import model_toml, objects, requirements
 from idunno.models.kinds import FoundModel, find_model
-from idunno.plugins.runtimes.tabular.boosters import LightGBM, as_in_lightgbm
-from idunno.plugins.runtimes.tabular.walk import Walk, steps_of
-from idunno.runtimes.common.tables import class_of, lists_targets, methods_of
+from idunno.plugins.runtimes import registry
 
 LIBRARIES: Final = frozenset(("sklearn", "xgboost", "lightgbm", "catboost"))
 PIECE_ROWS: Final = 1_000
@@ -48,7 +46,7 @@ class FittedObject:
         if example is None:
             raise InvalidArgument(f"deploying this {self._name} needs some rows that it can predict: add example=X")
         self._saved = describe(example)
-        self.methods = methods_of(model, api)
+        self.methods = registry.methods_of(model, api)
         if not all(callable(getattr(model, method, None)) for method in self.methods.values()):
             raise InvalidArgument(
                 f"this {self._name} has no method {api or 'predict'}: fit it, or name another as `api`"
@@ -94,12 +92,7 @@ class FittedObject:
         if "lightgbm" not in sys.modules:
             return []
         names = [str(column.name) for column in self._saved.columns if column.dtype == "category"]
-        boosters = [booster for booster in Walk(self._model).boosters.values() if isinstance(booster, LightGBM)]
-        fits = [
-            len(booster.pairing.lists) == len(names) and set(map(as_in_lightgbm, names)) <= set(booster.names)
-            for booster in boosters
-        ]
-        return names if fits and all(fits) else []
+        return names if registry.are_lightgbm_categories(self._model, names) else []
 
     def answers(self, rows: range) -> dict[str, Any]:
         """An array for each output, by the object's own methods."""
@@ -119,8 +112,7 @@ class FittedObject:
         try:
             with self._configured():
                 outputs = [self._call(method, deepcopy(rows)) for method in self.methods.values()]
-                for step in steps_of(self._model, exact=True)[:-1]:
-                    rows = step.transform(rows)
+                rows = registry.transformed(self._model, rows)
         except Exception:  # noqa: BLE001 - that it rejects these rows is the outcome
             return None
         return [*outputs, rows.tocsr().data if hasattr(rows, "tocsr") else np.asarray(rows)]
@@ -129,7 +121,4 @@ class FittedObject:
         return sys.modules["sklearn"].config_context(**self._settings) if self._settings else nullcontext()
 
     def _call(self, method: str, rows: Any) -> Any:
-        if class_of(self._model) == "xgboost.Booster":
-            rows = sys.modules["xgboost"].DMatrix(rows, enable_categorical=True)
-        result = getattr(self._model, method)(rows)
-        return np.hstack(result) if lists_targets(self._model, method) else np.asarray(dense(result))
+        return np.asarray(dense(registry.output_of(self._model, method, rows)))

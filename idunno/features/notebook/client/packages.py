@@ -10,10 +10,9 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
-from idunno.models.kinds.releases import numbers_of
 from idunno.models.requirements import OWN_PACKAGES
-from idunno.models.requirements.lines import name_of, pinned, without_gpu
-from idunno.plugins.runtimes.boosters.find import XGBOOST_RECENT
+from idunno.models.requirements.lines import name_of, pinned
+from idunno.plugins.runtimes.registry import xgboost_lines
 
 _ALWAYS: Final = {"numpy": "numpy", "scipy": "scipy", "pandas": "pandas", "joblib": "joblib", "sklearn": "scikit-learn"}
 """The loader needs these, or the libraries compute with them."""
@@ -35,8 +34,8 @@ class Packages:
         lines = {package for top, package in _ALWAYS.items() if not self._providers(top)}
         for top in {*_ALWAYS, *(module.partition(".")[0] for module in modules)}:
             for provider in self._providers(top):
-                if top == "xgboost" and numbers_of(provider.version) >= XGBOOST_RECENT:
-                    lines.update(without_gpu(pinned(top, provider.version)))
+                if top == "xgboost":
+                    lines.update(xgboost_lines(name_of(provider.name), provider.version))
                 else:
                     lines.add(pinned(name_of(provider.name), provider.version))
         return "\n".join([OWN_PACKAGES, *sorted(lines), ""])

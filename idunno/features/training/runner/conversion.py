@@ -7,6 +7,7 @@ from pathlib import Path
 
 from idunno.base.errors import IdunnoError
 from idunno.models.kinds import import_object, settings_of
+from idunno.plugins.runtimes.registry import locate_conversion
 
 
 def main() -> None:
@@ -16,6 +17,6 @@ def main() -> None:
         sys.exit(1)
     made.mkdir()
     try:
-        import_object(sys.argv[1])(given, made, settings_of(given)[0])
+        import_object(locate_conversion(sys.argv[1]))(given, made, settings_of(given)[0])
     except IdunnoError as error:  # its message is for the user; any other error prints its traceback
         sys.exit(f"ERROR: {' '.join(str(error).replace(f'{given}/', '').split())}")

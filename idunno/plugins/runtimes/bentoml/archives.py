@@ -6,7 +6,7 @@ import shutil
 import tarfile
 from pathlib import Path
 
-from idunno.base.errors import ModelFailed
+from idunno.plugins.runtimes.interface import ModelFailed
 
 
 def unpack(bento: Path, folder: Path) -> None:

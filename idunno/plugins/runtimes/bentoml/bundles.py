@@ -19,13 +19,12 @@ from typing import Any, Final
 
 import numpy as np
 
-from idunno.base.errors import ModelFailed
-from idunno.models.kinds.contents import head, yaml_value
-from idunno.models.kinds.interface import Form, Predictor, Setup
-from idunno.models.signature import TensorSpec
 from idunno.plugins.runtimes.bentoml.find import BUNDLE
+from idunno.plugins.runtimes.common.files import yaml_value
+from idunno.plugins.runtimes.interface import Form, ModelFailed, Predictor, Setup, TensorSpec
+from idunno.plugins.runtimes.interface.finding import head
+from idunno.plugins.runtimes.interface.loading import imported
 from idunno.plugins.runtimes.sklearn.load import deserialize
-from idunno.runtimes.python.load import imported
 
 NUMBERS: Final = {"ClipperInts": "int32", "ClipperFloats": "float32", "ClipperDoubles": "float64"}
 ADAPTER_FORMS: Final[dict[str, Form]] = {

@@ -11,12 +11,18 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from idunno.base.errors import InvalidArgument
-from idunno.models.findings import Gain, Refusal
-from idunno.models.kinds.contents import MEMBER_BYTES_MAX, first, readable, yaml_value
-from idunno.models.kinds.files import files_in, found_file, only_file, with_packages
-from idunno.models.kinds.interface import Found, Kind, ModelFile
-from idunno.models.requirements.lines import lines_of, merged, pinned
+from idunno.plugins.runtimes.common.files import MEMBER_BYTES_MAX, first, with_packages, yaml_value
+from idunno.plugins.runtimes.interface import Found, InvalidArgument, Kind, ModelFile
+from idunno.plugins.runtimes.interface.finding import (
+    files_in,
+    found_file,
+    lines_of,
+    merged,
+    needs_own_server,
+    only_file,
+    pinned,
+    readable,
+)
 
 BUNDLE: Final = "bentoml.yml"
 BENTO: Final = "bento.yaml"
@@ -33,9 +39,7 @@ def find(path: Path, api: str) -> Found | None:
     elif (archive := only_file(path, lambda one: one.suffix.lower() == ".bento")) is not None:
         found, texts = found_file(path, archive), _texts(archive)
     elif (path / "bentofile.yaml").is_file() and not any(path.glob("*.onnx")) and not (path / "model.py").exists():
-        raise Refusal.outside_container(
-            Gain.OWN_SERVER, f"{path} is a BentoML project: run `bentoml build`, and deploy the bento"
-        )
+        raise needs_own_server(f"{path} is a BentoML project: run `bentoml build`, and deploy the bento")
     else:
         return None
     own = lines_of(next((texts[name] for name in PACKAGE_LISTS if name in texts), b""))

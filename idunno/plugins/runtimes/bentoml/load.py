@@ -18,13 +18,10 @@ from typing import Any, Final
 
 import numpy as np
 
-from idunno.base.errors import ModelFailed
-from idunno.models.kinds.interface import Form, Predictor, Setup
-from idunno.models.signature import ARRAY, JSON, TensorSpec
 from idunno.plugins.runtimes.bentoml import archives, bundles
 from idunno.plugins.runtimes.bentoml.find import BUNDLE
-from idunno.runtimes.python.asynchronous import waited
-from idunno.runtimes.python.load import enter
+from idunno.plugins.runtimes.interface import ARRAY, JSON, Form, ModelFailed, Predictor, Setup, TensorSpec
+from idunno.plugins.runtimes.interface.loading import enter, waited
 
 ALONE: Final = "a BentoML entry point gets each request alone"
 ARRAYS: Final = ("ndarray", "NDArray", "Tensor")

@@ -4,14 +4,21 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from idunno.models.kinds.contents import begins_as_pickle, head, tail
-from idunno.models.kinds.files import found_file, only_file
-from idunno.models.kinds.interface import Found, Kind
-from idunno.models.kinds.releases import numbers_of
-from idunno.models.requirements.lines import pinned, without_gpu
+from idunno.plugins.runtimes.common.files import tail
+from idunno.plugins.runtimes.interface import Found, Kind
+from idunno.plugins.runtimes.interface.finding import (
+    begins_as_pickle,
+    found_file,
+    head,
+    numbers_of,
+    only_file,
+    pinned,
+    without_gpu,
+)
 
 _LEARNER: Final = re.compile(rb'\{\s*"learner"\s*:|\{L\0{7}\x07learner')
 """How a model of XGBoost begins, as JSON and as UBJSON."""
@@ -79,14 +86,21 @@ def find_lightgbm(path: Path, api: str) -> Found | None:
     return None if model is None else found_file(path, model, LIGHTGBM_REQUIREMENTS)
 
 
+def xgboost_lines(build: str, version: str) -> list[str]:
+    """The requirements for an installed XGBoost. `build`: the package that has provided it."""
+    is_recent = numbers_of(version) >= XGBOOST_RECENT
+    return without_gpu(pinned("xgboost", version)) if is_recent else [pinned(build, version)]
+
+
 LIGHTGBM_REQUIREMENTS: Final = ("lightgbm>=4", "pandas")
 """A file records only the version of its format."""
-XGBOOST: Final = Kind(
-    "xgboost", find_xgboost, "idunno.plugins.runtimes.boosters.load:load_xgboost", libraries=("pandas", "xgboost")
-)
-LIGHTGBM: Final = Kind(
-    "lightgbm", find_lightgbm, "idunno.plugins.runtimes.boosters.load:load_lightgbm", libraries=("pandas", "lightgbm")
-)
-CATBOOST: Final = Kind(
-    "catboost", find_catboost, "idunno.plugins.runtimes.boosters.load:load_catboost", libraries=("pandas", "catboost")
-)
+
+
+def _kind(name: str, find: Callable[[Path, str], Found | None]) -> Kind:
+    load = f"idunno.plugins.runtimes.boosters.load:load_{name}"
+    return Kind(name, find, load, libraries=("pandas", name), fits_in_process=lambda folder: True)
+
+
+XGBOOST: Final = _kind("xgboost", find_xgboost)
+LIGHTGBM: Final = _kind("lightgbm", find_lightgbm)
+CATBOOST: Final = _kind("catboost", find_catboost)

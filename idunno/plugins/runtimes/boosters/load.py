@@ -10,16 +10,21 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from idunno.base.errors import ModelFailed
-from idunno.models.kinds.interface import Predictor, Setup
-from idunno.models.signature import JSON
 from idunno.plugins.runtimes.boosters.xgboost_files import xgboost_model
 from idunno.plugins.runtimes.compiled.accelerate import accelerate
+from idunno.plugins.runtimes.interface import JSON, ModelFailed, Predictor, Setup
 from idunno.plugins.runtimes.tabular.boosters import best_rounds
+from idunno.plugins.runtimes.tabular.estimators import (
+    CLASSIFIER,
+    RAW_SCORES,
+    catboost_loss,
+    class_of,
+    methods_of,
+    predict_of,
+)
 from idunno.plugins.runtimes.tabular.offsets import offset_call
 from idunno.plugins.runtimes.tabular.predictor import of_model, walk_through, with_classes
 from idunno.plugins.runtimes.tabular.walk import Walk
-from idunno.runtimes.common.tables import CLASSIFIER, RAW_SCORES, catboost_loss, class_of, methods_of, predict_of
 
 _CLASSIFIER_LOSSES: Final = ("Logloss", "CrossEntropy", "MultiClass", "MultiLogloss", "MultiCrossEntropy", "Focal")
 

@@ -13,9 +13,9 @@ from typing import Any
 
 import numpy as np
 
-from idunno.models.kinds.contents import tail
-from idunno.models.kinds.releases import numbers_of
 from idunno.plugins.runtimes.boosters.find import xgboost_version
+from idunno.plugins.runtimes.common.files import tail
+from idunno.plugins.runtimes.interface.finding import numbers_of
 from idunno.plugins.runtimes.tabular.boosters import recorded_missing, recorded_settings
 
 

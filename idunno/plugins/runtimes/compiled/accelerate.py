@@ -15,23 +15,18 @@ from typing import Any, Final
 
 import numpy as np
 
-from idunno.models import model_toml
-from idunno.models.kinds.interface import Predictor, Setup
-from idunno.models.signature import COMPILED, TensorSpec
+from idunno.plugins.runtimes.compiled import hooks
 from idunno.plugins.runtimes.compiled.faster import Faster, Path
 from idunno.plugins.runtimes.compiled.guard import Arrays, Guard, difference, have_same_bits
 from idunno.plugins.runtimes.compiled.inputs import Inputs, Layout, Types
 from idunno.plugins.runtimes.compiled.model import CompiledModel, steps_to_compile, take
 from idunno.plugins.runtimes.compiled.parts import Unsupported
 from idunno.plugins.runtimes.compiled.race import Stopwatch
+from idunno.plugins.runtimes.interface import COMPILED, Predictor, Setup, TensorSpec, model_toml
+from idunno.plugins.runtimes.interface.compiling import declared_signature, library
+from idunno.plugins.runtimes.interface.loading import batch_of
 from idunno.plugins.runtimes.tabular.predictor import TablePredictor
-from idunno.runner.adapters.batches import batch_of
-from idunno.runner.adapters.built_in import extended
-from idunno.runner.adapters.signature import signature_for
-from idunno.runner.interface.signature import metadata_files
-from idunno.runner.patching import hooks
-from idunno.runtimes.trees import library
-from idunno.runtimes.trees.ensemble import UnusableTrees
+from idunno.plugins.runtimes.trees.ensemble import UnusableTrees
 
 FORMS_MAX: Final = 3
 """Each holds a copy of the trees."""
@@ -43,7 +38,7 @@ _COMPILING: Final = threading.RLock()
 def accelerate(predictor: Predictor, model: Any, methods: Mapping[str, str], setup: Setup) -> Predictor:
     """`predictor` is complete: it returns what the `methods` of the library's `model` do, by output
     name ("": its only output), in any shape. Raises InvalidArgument for an error in model.toml."""
-    signature = setup.signature or signature_for("", extended(predictor), metadata_files(setup.folder))
+    signature = setup.signature or declared_signature(predictor, setup.folder)
     if not signature.accelerate:
         return _by_library(predictor, f"{model_toml.NAME} says accelerate = false")
     if setup.signature is None and not setup.prove:

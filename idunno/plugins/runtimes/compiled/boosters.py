@@ -14,7 +14,6 @@ from typing import Any, Final
 import msgspec
 import numpy as np
 
-from idunno.inputs.common.rows import Array
 from idunno.plugins.runtimes.compiled.parts import (
     Estimator,
     Step,
@@ -25,10 +24,11 @@ from idunno.plugins.runtimes.compiled.parts import (
     unchanged,
 )
 from idunno.plugins.runtimes.compiled.trees import kernel_of
-from idunno.runtimes.common.tables import catboost_loss, labels_of
-from idunno.runtimes.trees import catboost, lightgbm, xgboost
-from idunno.runtimes.trees.ensemble import Ensemble
-from idunno.runtimes.trees.kernel import exp
+from idunno.plugins.runtimes.interface.arrays import Array
+from idunno.plugins.runtimes.tabular.estimators import catboost_loss, labels_of
+from idunno.plugins.runtimes.trees import catboost, lightgbm, xgboost
+from idunno.plugins.runtimes.trees.ensemble import Ensemble
+from idunno.plugins.runtimes.trees.kernel import exp
 
 XGBOOST: Final = frozenset(
     f"xgboost.{name}"

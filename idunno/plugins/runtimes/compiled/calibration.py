@@ -7,8 +7,8 @@ from typing import Any
 
 import numpy as np
 
-from idunno.inputs.common.rows import Array
 from idunno.plugins.runtimes.compiled.parts import Estimator, Step, Unsupported, two_classes, unchanged
+from idunno.plugins.runtimes.interface.arrays import Array
 
 
 def of_calibrator(model: Any, compile_member: Callable[[Any], Estimator]) -> Estimator:

@@ -7,7 +7,6 @@ from typing import Any, Final
 
 import numpy as np
 
-from idunno.inputs.common.rows import Array
 from idunno.plugins.runtimes.compiled.parts import (
     FLOAT32,
     SPREAD,
@@ -24,7 +23,8 @@ from idunno.plugins.runtimes.compiled.parts import (
     unchanged,
 )
 from idunno.plugins.runtimes.compiled.trees import kernel_of
-from idunno.runtimes.trees.ensemble import Ensemble, Tree, edges_of, members_of
+from idunno.plugins.runtimes.interface.arrays import Array
+from idunno.plugins.runtimes.trees.ensemble import Ensemble, Tree, edges_of, members_of
 
 _LINEAR_NAMES: Final = """
     ARDRegression BayesianRidge ElasticNet ElasticNetCV GammaRegressor HuberRegressor Lars Lasso LassoCV LassoLars

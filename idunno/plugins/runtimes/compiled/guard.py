@@ -12,8 +12,8 @@ from typing import Final, TypeAlias
 
 import numpy as np
 
-from idunno.inputs.common.rows import Array
 from idunno.plugins.runtimes.compiled.model import take
+from idunno.plugins.runtimes.interface.arrays import Array
 
 Arrays: TypeAlias = Mapping[str, Array]
 TOLERANCE: Final = 1e-6

@@ -9,11 +9,10 @@ from typing import Any, Final, TypeAlias
 
 import numpy as np
 
-from idunno.inputs.common.cells import map_distinct
-from idunno.inputs.common.rows import Array
-from idunno.inputs.tables.frames import Frame
-from idunno.models.signature import JSON, TEXT, TensorSpec
 from idunno.plugins.runtimes.compiled.parts import Feature, Unsupported
+from idunno.plugins.runtimes.interface import JSON, TEXT, TensorSpec
+from idunno.plugins.runtimes.interface.arrays import Array, map_distinct
+from idunno.plugins.runtimes.interface.loading import Frame
 from idunno.plugins.runtimes.tabular.columns import Use
 from idunno.plugins.runtimes.tabular.restore import Restorer
 

@@ -6,7 +6,6 @@ from typing import Any, Final
 
 import numpy as np
 
-from idunno.inputs.common.rows import Array
 from idunno.plugins.runtimes.compiled import boosters, estimators
 from idunno.plugins.runtimes.compiled.calibration import of_calibrator
 from idunno.plugins.runtimes.compiled.inputs import Inputs
@@ -20,10 +19,11 @@ from idunno.plugins.runtimes.compiled.parts import (
     unchanged,
 )
 from idunno.plugins.runtimes.compiled.steps import booster_categories, compile_steps, require_compilers, steps_of
+from idunno.plugins.runtimes.interface.arrays import Array
+from idunno.plugins.runtimes.interface.compiling import library
 from idunno.plugins.runtimes.tabular.boosters import Booster, recorded_missing
 from idunno.plugins.runtimes.tabular.columns import Offset
-from idunno.runtimes.common.tables import class_of
-from idunno.runtimes.trees import library
+from idunno.plugins.runtimes.tabular.estimators import class_of
 
 BLOCK_CELLS: Final = 1 << 18
 """Rows are computed in blocks of this many cells, which stay in the CPU's cache."""

@@ -12,7 +12,7 @@ from typing import Any, Final, TypeAlias
 
 import numpy as np
 
-from idunno.inputs.common.rows import Array
+from idunno.plugins.runtimes.interface.arrays import Array
 from idunno.plugins.runtimes.tabular.columns import EXACT_MAX
 
 Step: TypeAlias = Callable[[Array], Array]

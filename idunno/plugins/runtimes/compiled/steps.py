@@ -13,7 +13,6 @@ from typing import Any, Final
 
 import numpy as np
 
-from idunno.inputs.common.rows import Array
 from idunno.plugins.runtimes.compiled.parts import (
     FLOAT32,
     FLOAT64,
@@ -29,10 +28,11 @@ from idunno.plugins.runtimes.compiled.parts import (
     takes_missing,
     unchanged,
 )
+from idunno.plugins.runtimes.interface.arrays import Array
 from idunno.plugins.runtimes.tabular import walk
 from idunno.plugins.runtimes.tabular.boosters import Booster
 from idunno.plugins.runtimes.tabular.columns import EXACT_MAX
-from idunno.runtimes.common.tables import class_of, is_element_wise
+from idunno.plugins.runtimes.tabular.estimators import class_of, is_element_wise
 
 _REJECTED: Final = -math.inf
 """In a lookup table: the library raises an error for this value."""

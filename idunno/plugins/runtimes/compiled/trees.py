@@ -8,9 +8,9 @@ from typing import Final
 import numpy as np
 
 from idunno.plugins.runtimes.compiled.parts import Feature, require_numbers
-from idunno.runtimes.trees.ensemble import Ensemble, Tree
-from idunno.runtimes.trees.kernel import Kernel
-from idunno.runtimes.trees.layout import lay_out
+from idunno.plugins.runtimes.trees.ensemble import Ensemble, Tree
+from idunno.plugins.runtimes.trees.kernel import Kernel
+from idunno.plugins.runtimes.trees.layout import lay_out
 
 PROBED_TREES: Final = 100
 PROBED_SPLITS: Final = 20_000

@@ -13,15 +13,20 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
-from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.rows import Array
-from idunno.inputs.common.values import RowError
-from idunno.models.kinds.interface import Predictor, RowsRejected, Truncation
-from idunno.models.signature import TEXT, Parameter, TensorSpec
 from idunno.plugins.runtimes.compiled.parts import softmax
 from idunno.plugins.runtimes.encoder.engine import Engine
 from idunno.plugins.runtimes.encoder.settings import Settings
 from idunno.plugins.runtimes.encoder.tokens import Located
+from idunno.plugins.runtimes.interface import (
+    TEXT,
+    InvalidArgument,
+    Parameter,
+    Predictor,
+    RowsRejected,
+    TensorSpec,
+    Truncation,
+)
+from idunno.plugins.runtimes.interface.arrays import Array
 
 CHARACTERS_MAX: Final = 1_000_000
 """Tokenising so many takes a second, and cannot be interrupted."""
@@ -32,6 +37,10 @@ STRIDE: Final = 128
 ANSWER_TOKENS: Final = 15
 _INPUTS: Final = ("question", "context")
 _OUTPUTS: Final = {"answer": TEXT, "score": "float32", "start": "int64", "end": "int64"}
+
+
+class Unanswerable(Exception):
+    """Why one row of a batch is rejected."""
 
 
 @dataclass(slots=True)
@@ -77,7 +86,7 @@ def answerer(engine: Engine, settings: Settings) -> Predictor:
         for row, (text, context) in enumerate(zip(*(batch[name] for name in _INPUTS), strict=True)):
             try:
                 questions.append(_question(engine, text, context, search.doc_stride))
-            except RowError as error:
+            except Unanswerable as error:
                 rejected[row] = str(error)
             yield
         if rejected:
@@ -99,17 +108,17 @@ def answerer(engine: Engine, settings: Settings) -> Predictor:
 
 
 def windows(length: int, room: int, overlap: int) -> list[slice]:
-    """Over `length` tokens, of which `room` fit beside the question. Raises RowError."""
+    """Over `length` tokens, of which `room` fit beside the question. Raises Unanswerable."""
     if length <= room:
         return [slice(0, length)]
     if room <= overlap:
-        raise RowError(
+        raise Unanswerable(
             f"the question leaves room for {max(room, 0)} tokens of the context, and windows overlap by {overlap}: "
             "shorten the question, or lower the parameter doc_stride"
         )
     starts = range(0, length - overlap, room - overlap)
     if len(starts) > WINDOWS_MAX:
-        raise RowError(f"the context needs more than {WINDOWS_MAX:,} windows: split it into several rows")
+        raise Unanswerable(f"the context needs more than {WINDOWS_MAX:,} windows: split it into several rows")
     return [slice(start, min(start + room, length)) for start in starts]
 
 
@@ -123,12 +132,12 @@ def best_spans(starts: Array, ends: Array, tokens_max: int, count: int) -> Itera
 
 
 def _question(engine: Engine, text: str, context: str, overlap: int) -> _Question:
-    """Raises RowError."""
+    """Raises Unanswerable."""
     if len(text) + len(context) > CHARACTERS_MAX:
-        raise RowError(f"question and context have more than {CHARACTERS_MAX:,} characters: split the context")
+        raise Unanswerable(f"question and context have more than {CHARACTERS_MAX:,} characters: split the context")
     asked, tokens = engine.tokenizer.locate(text), engine.tokenizer.locate(context)
     if not text or not len(tokens.ids):
-        raise RowError(f"the {'context' if text else 'question'} is empty: give both a question and a context")
+        raise Unanswerable(f"the {'context' if text else 'question'} is empty: give both a question and a context")
     room = engine.tokenizer.room(2) - len(asked.ids)
     return _Question(asked.ids.tolist(), context, tokens, windows(len(tokens.ids), room, overlap))
 

@@ -13,11 +13,11 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from idunno.base.errors import ModelFailed
 from idunno.plugins.runtimes.encoder.graph import FLOAT, INT32, INT64, Graph
 from idunno.plugins.runtimes.encoder.settings import Bert
 from idunno.plugins.runtimes.encoder.transformer import COUNTS_FROM_PAD
 from idunno.plugins.runtimes.encoder.weights import Stored
+from idunno.plugins.runtimes.interface import ModelFailed
 
 INPUTS: Final = ("input_ids", "attention_mask", "token_type_ids")
 INT8_MAX: Final = 63

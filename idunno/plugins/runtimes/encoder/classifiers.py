@@ -8,16 +8,13 @@ from typing import Any, Final
 import msgspec
 import numpy as np
 
-from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.rows import Array
-from idunno.models.kinds.interface import Predictor
-from idunno.models.openai import finish
-from idunno.models.signature import JSON, TEXT, Parameter, TensorSpec
 from idunno.plugins.runtimes.compiled.parts import softmax
 from idunno.plugins.runtimes.encoder.engine import Engine
 from idunno.plugins.runtimes.encoder.functions import ACTIVATIONS
 from idunno.plugins.runtimes.encoder.settings import Settings
 from idunno.plugins.runtimes.encoder.tokens import Row
+from idunno.plugins.runtimes.interface import JSON, TEXT, InvalidArgument, Parameter, Predictor, TensorSpec, finish
+from idunno.plugins.runtimes.interface.arrays import Array
 
 CANDIDATES_MAX: Final = 100
 """The model runs once for each candidate label of each text."""

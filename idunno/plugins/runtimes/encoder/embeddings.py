@@ -9,19 +9,27 @@ from typing import Annotated, Any, Final, Literal, TypeVar
 import msgspec
 import numpy as np
 
-from idunno.base.text import join_notes
-from idunno.inputs.common.rows import Array
-from idunno.models import openai, request_fields
-from idunno.models.columns import listed
-from idunno.models.kinds.interface import Predictor
-from idunno.models.openai import ApiError, Call, Reply, Steps, refuse_token_ids
-from idunno.models.signature import Parameter, TensorSpec
 from idunno.plugins.runtimes.encoder.engine import Encoded, Engine
 from idunno.plugins.runtimes.encoder.functions import ACTIVATIONS, POOLINGS, normalize
 from idunno.plugins.runtimes.encoder.limits import forbids_truncation
 from idunno.plugins.runtimes.encoder.settings import Layer, Settings
 from idunno.plugins.runtimes.encoder.tokens import Row
 from idunno.plugins.runtimes.encoder.weights import tensors_in
+from idunno.plugins.runtimes.interface import (
+    EMBEDDINGS,
+    ApiError,
+    Call,
+    Parameter,
+    Predictor,
+    Reply,
+    Steps,
+    TensorSpec,
+    join_notes,
+    listed,
+    refuse_token_ids,
+)
+from idunno.plugins.runtimes.interface.arrays import Array
+from idunno.plugins.runtimes.interface.loading import request_fields
 
 INPUTS_MAX: Final = 2_048
 """OpenAI's limit for one request."""
@@ -63,7 +71,7 @@ class Embedder:
             outputs=[TensorSpec("embedding", "float32", (None, self._width), 0)],
             truncation=self._truncation,
             parameters=parameters if self._settings.prompts else parameters[1:],
-            handlers={openai.EMBEDDINGS: self._handle},
+            handlers={EMBEDDINGS: self._handle},
         )
 
     def _predict(

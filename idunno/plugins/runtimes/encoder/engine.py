@@ -13,14 +13,12 @@ from typing import Final, Generic, TypeVar
 import numpy as np
 import onnxruntime as ort
 
-from idunno.base.errors import ModelFailed
-from idunno.inputs.common.rows import Array
-from idunno.models.kinds.interface import Setup, Truncation
-from idunno.models.openai import ApiError, finish
 from idunno.plugins.runtimes.encoder import bert
 from idunno.plugins.runtimes.encoder.settings import HEADS, Settings
 from idunno.plugins.runtimes.encoder.tokens import Row, TextTokenizer, Tokens
 from idunno.plugins.runtimes.encoder.weights import tensors_in
+from idunno.plugins.runtimes.interface import ApiError, ModelFailed, Setup, Truncation, finish
+from idunno.plugins.runtimes.interface.arrays import Array
 from idunno.plugins.runtimes.onnx.errors import reason
 
 RUN_TOKENS: Final = 256

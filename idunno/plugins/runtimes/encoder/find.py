@@ -13,11 +13,6 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from idunno.base.errors import InvalidArgument
-from idunno.models.kinds.interface import Kind
-from idunno.models.kinds.repositories import Choices, Repository, Selection
-from idunno.models.requirements import NO_DEPS
-from idunno.models.timeouts import CALL_S
 from idunno.plugins.runtimes.encoder import modules, transformer
 from idunno.plugins.runtimes.encoder.settings import (
     ANSWERS,
@@ -38,6 +33,7 @@ from idunno.plugins.runtimes.encoder.settings import (
 )
 from idunno.plugins.runtimes.encoder.transformer import Config
 from idunno.plugins.runtimes.export import plans
+from idunno.plugins.runtimes.interface import CALL_S, NO_DEPS, Choices, InvalidArgument, Kind, Repository, Selection
 
 REQUIREMENTS: Final = ("tokenizers>=0.21,<1", NO_DEPS)
 """numpy and onnxruntime are the node's. tokenizers needs its 15 dependencies only to download.

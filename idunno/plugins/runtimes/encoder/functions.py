@@ -7,9 +7,9 @@ from typing import Final
 
 import numpy as np
 
-from idunno.inputs.common.rows import Array
 from idunno.plugins.runtimes.compiled.parts import softmax
 from idunno.plugins.runtimes.encoder.settings import OWN_POOLING
+from idunno.plugins.runtimes.interface.arrays import Array
 
 
 def sigmoid(values: Array) -> Array:

@@ -11,8 +11,8 @@ from typing import Final, TypeAlias
 
 import numpy as np
 
-from idunno.inputs.common.rows import Array
 from idunno.plugins.runtimes.encoder.weights import Stored
+from idunno.plugins.runtimes.interface.arrays import Array
 
 Value: TypeAlias = "str | Stored | Array | np.generic"
 """The name of a result or an input ("": an optional input is omitted), or a constant."""

@@ -7,7 +7,6 @@ from typing import Final
 
 import msgspec
 
-from idunno.models.kinds.interface import Predictor, Setup
 from idunno.plugins.runtimes.encoder import answers, classifiers, ranking
 from idunno.plugins.runtimes.encoder.embeddings import Embedder
 from idunno.plugins.runtimes.encoder.engine import Engine
@@ -20,6 +19,7 @@ from idunno.plugins.runtimes.encoder.settings import (
     ZERO_SHOT,
     Settings,
 )
+from idunno.plugins.runtimes.interface import Predictor, Setup
 
 _PREDICTORS: Final = {
     RANKING: ranking.reranker,

@@ -8,9 +8,8 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.base.errors import InvalidArgument
-from idunno.models.kinds.repositories import Repository
 from idunno.plugins.runtimes.encoder.settings import Count, Embedding, Layer, read
+from idunno.plugins.runtimes.interface import InvalidArgument, Repository
 
 NAME: Final = "modules.json"
 POOLINGS: Final = {

@@ -11,16 +11,14 @@ from typing import Annotated, Any, Final
 import msgspec
 import numpy as np
 
-from idunno.inputs.common.rows import Array
-from idunno.models import openai, request_fields
-from idunno.models.kinds.interface import Predictor
-from idunno.models.openai import Call, Reply, Steps
-from idunno.models.signature import TEXT, TensorSpec
 from idunno.plugins.runtimes.encoder.engine import Engine
 from idunno.plugins.runtimes.encoder.functions import ACTIVATIONS, sigmoid
 from idunno.plugins.runtimes.encoder.limits import forbids_truncation
 from idunno.plugins.runtimes.encoder.settings import Settings
 from idunno.plugins.runtimes.encoder.tokens import Row
+from idunno.plugins.runtimes.interface import RERANK, TEXT, Call, Predictor, Reply, Steps, TensorSpec
+from idunno.plugins.runtimes.interface.arrays import Array
+from idunno.plugins.runtimes.interface.loading import request_fields
 
 DOCUMENTS_MAX: Final = 2_048
 
@@ -79,5 +77,5 @@ def reranker(engine: Engine, settings: Settings) -> Predictor:
         [TensorSpec(name, TEXT, (None,), 0, "text") for name in ("query", "document")],
         outputs=[TensorSpec("score", "float32", (None,), 0)],
         truncation=truncation,
-        handlers={openai.RERANK: handle},
+        handlers={RERANK: handle},
     )

@@ -7,8 +7,7 @@ from typing import Annotated, Any, Final, TypeVar
 
 import msgspec
 
-from idunno.base.errors import InvalidArgument
-from idunno.models.kinds.repositories import Repository
+from idunno.plugins.runtimes.interface import InvalidArgument, Repository
 
 EMBEDDINGS: Final = "feature-extraction"
 RANKING: Final = "text-ranking"

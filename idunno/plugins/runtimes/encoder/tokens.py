@@ -15,9 +15,9 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import numpy as np
 from tokenizers import AddedToken, Tokenizer, decoders, models, normalizers, pre_tokenizers, processors
 
-from idunno.inputs.common.rows import Array
 from idunno.plugins.runtimes.encoder.settings import Tokenization
 from idunno.plugins.runtimes.encoder.transformer import SPECIAL_TOKENS, WORD_PIECES
+from idunno.plugins.runtimes.interface.arrays import Array
 
 Row: TypeAlias = tuple[str, ...]
 """A text, or a pair."""

@@ -5,9 +5,8 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.base.errors import InvalidArgument
-from idunno.models.kinds.repositories import Repository
 from idunno.plugins.runtimes.encoder.settings import Bert, Count, Tokenization, checked, read
+from idunno.plugins.runtimes.interface import InvalidArgument, Repository
 
 COUNTS_FROM_PAD: Final = ("roberta", "xlm-roberta", "camembert", "mpnet")
 """In these architectures, the first position is the one after the padding token's id."""

@@ -10,8 +10,8 @@ from typing import Final
 import msgspec
 import numpy as np
 
-from idunno.base.errors import ModelFailed
-from idunno.inputs.common.rows import Array
+from idunno.plugins.runtimes.interface import ModelFailed
+from idunno.plugins.runtimes.interface.arrays import Array
 
 HEADER_BYTES_MAX: Final = 100_000_000
 """The format's own limit."""

@@ -20,9 +20,8 @@ import onnxruntime as ort
 import torch
 import transformers
 
-from idunno.base.errors import ModelFailed
-from idunno.models.columns import listed
 from idunno.plugins.runtimes.export.plans import WAY_OUT
+from idunno.plugins.runtimes.interface import ModelFailed, listed
 
 OPSET: Final = 18
 TOLERANCE: Final = 1e-3

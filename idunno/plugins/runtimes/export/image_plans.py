@@ -10,10 +10,17 @@ import json
 import re
 from typing import Any, Final
 
-from idunno.base.errors import InvalidArgument
-from idunno.models import configs
-from idunno.models.kinds.repositories import Choices, Conversion, Repository, Selection, config_of
 from idunno.plugins.runtimes.export.plans import REQUIREMENTS, TWO_SIDED, WAY_OUT, WHY, check_architecture, weight_files
+from idunno.plugins.runtimes.interface import (
+    Choices,
+    Conversion,
+    InvalidArgument,
+    Repository,
+    Selection,
+    config_of,
+    configs,
+)
+from idunno.plugins.runtimes.registry import CONVERSION_PREFIX
 
 IMAGE_TASK: Final = "image-classification"
 EMBEDDING_TASK: Final = "image-feature-extraction"
@@ -66,7 +73,7 @@ def select(repository: Repository, choices: Choices) -> Selection | None:
         [*described, *weights],
         {"task": task, **settings},
         notes=[note] if model_type in TWO_SIDED else [],
-        conversion=Conversion(f"idunno.plugins.runtimes.export.images:{function}", needs, weights, WHY),
+        conversion=Conversion(f"{CONVERSION_PREFIX}export.images:{function}", needs, weights, WHY),
     )
 
 

@@ -20,14 +20,10 @@ import torch
 import transformers
 from PIL import Image
 
-from idunno.base.errors import ModelFailed
-from idunno.base.text import document_text
-from idunno.base.toml_writer import toml_value
-from idunno.inputs.images.preprocessing import preprocess
-from idunno.models import configs, model_toml
-from idunno.models.signature import ImagePreprocessing, TensorSpec
 from idunno.plugins.runtimes.export import graphs, image_plans
 from idunno.plugins.runtimes.export.plans import GRAPH, TWO_SIDED, WAY_OUT
+from idunno.plugins.runtimes.interface import ImagePreprocessing, ModelFailed, TensorSpec, configs, model_toml
+from idunno.plugins.runtimes.interface.arrays import preprocess
 
 INPUT: Final = TensorSpec("pixel_values", "float32", (None, 3, None, None), 0)
 SIZES: Final = ((427, 640), (333, 250), (77, 101), (224, 224))
@@ -41,7 +37,7 @@ def classifier(given: Path, made: Path, settings: Mapping[str, Any]) -> None:
     name = with_teacher if with_teacher in (config.architectures or ()) else "AutoModelForImageClassification"
     _export(partial(graphs.load_model, getattr(transformers, name), given, config), _scores, "scores", given, made)
     labels = [str(config.id2label[number]) for number in range(config.num_labels)]
-    (made / model_toml.NAME).write_text(_model_toml(given, labels, settings["top_k"]), encoding="utf-8")
+    (made / model_toml.NAME).write_text(model_toml.with_labels(given, labels, settings["top_k"]), encoding="utf-8")
 
 
 def embedder(given: Path, made: Path, settings: Mapping[str, Any]) -> None:
@@ -142,11 +138,3 @@ def _checked_pixels(given: Path) -> Any:
             raise ModelFailed(f"idunno cannot preprocess images as its {type(library).__name__} does: {WAY_OUT}")
         rows.append(ours)
     return np.stack(rows)
-
-
-def _model_toml(given: Path, labels: list[str], top_k: int) -> str:
-    """The user's own model.toml, if there is one, after the settings that it lacks."""
-    own, path = model_toml.of_folder(given), given / model_toml.NAME
-    lines = [] if own.labels or own.labels_file else [f"labels = {toml_value(labels)}"]
-    lines += [f"top_k = {top_k}"] if own.top_k is None else []
-    return "\n".join([*lines, document_text(path.read_bytes()) if path.exists() else ""])

@@ -7,9 +7,8 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any, Final
 
-from idunno.base.errors import InvalidArgument
-from idunno.models.configs import CONFIG
-from idunno.models.kinds.repositories import Conversion, Repository, config_of
+from idunno.plugins.runtimes.interface import CONFIG, Conversion, InvalidArgument, Repository, config_of
+from idunno.plugins.runtimes.registry import CONVERSION_PREFIX
 
 GRAPH: Final = "model.onnx"
 TOKENIZER: Final = "tokenizer.json"
@@ -73,7 +72,7 @@ def _text_files(repository: Repository, prefix: str, function: str, *preferred: 
         raise InvalidArgument(f"{repository.name} has no tokenizer: save it there too, with `save_pretrained`")
     more = ("sentencepiece", "protobuf") if any(name.endswith(".model") for name in vocabulary) else ()
     replaced = [*vocabulary, *weight_files(repository, prefix)]
-    conversion = Conversion(f"idunno.plugins.runtimes.export.{function}", (*REQUIREMENTS, *more), replaced, WHY)
+    conversion = Conversion(f"{CONVERSION_PREFIX}export.{function}", (*REQUIREMENTS, *more), replaced, WHY)
     return [*present(CONFIG, *TOKENIZER_SETTINGS), *replaced], conversion
 
 

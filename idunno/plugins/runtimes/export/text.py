@@ -14,10 +14,9 @@ import numpy as np
 import torch
 import transformers
 
-from idunno.base.errors import ModelFailed
-from idunno.models.configs import CONFIG
 from idunno.plugins.runtimes.export import graphs
 from idunno.plugins.runtimes.export.plans import GRAPH, TOKENIZER, WAY_OUT, WEIGHTS
+from idunno.plugins.runtimes.interface import CONFIG, ModelFailed
 
 CLASSES: Final = {
     "hidden": "AutoModel",

@@ -18,10 +18,10 @@ import transformers
 from tokenizers import Regex, normalizers, processors
 from transformers.convert_slow_tokenizer import SpmConverter
 
-from idunno.base.errors import ModelFailed
 from idunno.plugins.runtimes.export import graphs
 from idunno.plugins.runtimes.export.plans import GRAPH, TOKENIZER, WAY_OUT
 from idunno.plugins.runtimes.export.text import INPUTS, TEXT, padded
+from idunno.plugins.runtimes.interface import ModelFailed
 
 TEXTS: Final = ("a cat", " A black/white  <photo> of 2 DOGS! ", "", TEXT, TEXT * 20)
 FINAL_SIGMA: Final = r"(?<=\p{L})Σ(?!\p{L})"

@@ -18,12 +18,10 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.base.errors import ModelFailed
-from idunno.ipc.prompts import prefixes_of
-from idunno.models.openai import COUNT_ONLY, WAIT, ApiError, Call, Wait
 from idunno.plugins.runtimes.gguf.sizes import Sizes
 from idunno.plugins.runtimes.gguf.slots import Slots, Work
-from idunno.runtimes.common.repairs import ChatRequest, without_trace
+from idunno.plugins.runtimes.interface import COUNT_ONLY, WAIT, ApiError, Call, ModelFailed, Wait
+from idunno.plugins.runtimes.interface.chat import ChatRequest, prefixes_of, without_trace
 
 BATCH_TOKENS: Final = 32
 """The tokens of prompts that are read in one step. Other streams and a cancellation wait for that

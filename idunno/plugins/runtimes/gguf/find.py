@@ -10,12 +10,9 @@ from collections import defaultdict
 from pathlib import PurePosixPath
 from typing import Final
 
-from idunno.base.errors import InvalidArgument
-from idunno.models.columns import listed
-from idunno.models.kinds.interface import Kind
-from idunno.models.kinds.repositories import CONFIG, Choices, Repository, Selection
 from idunno.plugins.runtimes.gguf import sizes
 from idunno.plugins.runtimes.gguf.header import generator_header
+from idunno.plugins.runtimes.interface import CONFIG, Choices, InvalidArgument, Kind, Repository, Selection, listed
 
 TASK: Final = "text-generation"
 ENGINE: Final = "xllamacpp~=2026.10.11549"

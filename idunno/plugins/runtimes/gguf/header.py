@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from idunno.base.errors import InvalidArgument
+from idunno.plugins.runtimes.interface import InvalidArgument
 
 VERSIONS: Final = (2, 3)
 _NUMBERS: Final = {0: "B", 1: "b", 2: "H", 3: "h", 4: "I", 5: "i", 6: "f", 7: "?", 10: "Q", 11: "q", 12: "d"}

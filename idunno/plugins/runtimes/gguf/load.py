@@ -5,16 +5,13 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from idunno.models.kinds.interface import Predictor, Setup
-from idunno.models.openai import CHAT, COMPLETIONS, COUNT_ONLY, Call, Handler, Steps
 from idunno.plugins.runtimes.gguf import requests, sizes
 from idunno.plugins.runtimes.gguf.engine import TEMPLATE_REFUSES, Engine
 from idunno.plugins.runtimes.gguf.header import generator_header
 from idunno.plugins.runtimes.gguf.responses import respond
-from idunno.runner.adapters.built_in import extended
-from idunno.runner.interface import calls
-from idunno.runtimes.common.chat import chat_predictor
-from idunno.runtimes.common.demands import Demands
+from idunno.plugins.runtimes.interface import CHAT, COMPLETIONS, COUNT_ONLY, Call, Handler, Predictor, Setup, Steps
+from idunno.plugins.runtimes.interface.chat import Demands, calls, chat_predictor
+from idunno.plugins.runtimes.interface.loading import extended
 
 _TOOL_LOOP: Final = {
     "messages": [

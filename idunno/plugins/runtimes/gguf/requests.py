@@ -13,13 +13,11 @@ from typing import Annotated, Any, Final, Literal, NamedTuple
 import msgspec
 from msgspec import Meta, Struct
 
-from idunno.base.text import join_notes
-from idunno.models import request_fields
-from idunno.models.columns import listed
-from idunno.models.openai import PREFILL, ApiError, Call
 from idunno.plugins.runtimes.gguf import schemas
 from idunno.plugins.runtimes.gguf.header import Header
-from idunno.runtimes.common import repairs
+from idunno.plugins.runtimes.interface import PREFILL, ApiError, Call, join_notes, listed
+from idunno.plugins.runtimes.interface.chat import IMAGES, SINGLE_CALLS, ChatRequest
+from idunno.plugins.runtimes.interface.loading import request_fields
 
 CHOICES_MAX: Final = 128
 COMPLETION_TOKENS: Final = 16
@@ -172,10 +170,10 @@ def chat(call: Call, header: Header) -> Generation:
     """Raises ApiError."""
     call = _checked(call)
     asked = call.read(_Chat)
-    request = repairs.ChatRequest({"messages": msgspec.to_builtins(asked.messages)})
-    request.rewrite(repairs.IMAGES)
+    request = ChatRequest({"messages": msgspec.to_builtins(asked.messages)})
+    request.rewrite(IMAGES)
     if _reads_first_call(header.tool_template) and not _reads_each_call(header.tool_template):
-        request.rewrite(repairs.SINGLE_CALLS)  # gpt-oss's template would omit the others, without an error
+        request.rewrite(SINGLE_CALLS)  # gpt-oss's template would omit the others, without an error
     body, notes = {"messages": list(map(_message, request.body["messages"])), **_tools(asked, header)}, [request.note]
     if (schema := _schema(asked.response_format)) is not None:
         schema, ignored = schemas.for_response(schema)

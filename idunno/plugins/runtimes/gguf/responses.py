@@ -9,10 +9,9 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import closing
 
-from idunno.base.text import join_notes
-from idunno.models.openai import WAIT, Reply, Steps
 from idunno.plugins.runtimes.gguf.requests import Generation
 from idunno.plugins.runtimes.gguf.stops import Chunks, Json, until_stop
+from idunno.plugins.runtimes.interface import WAIT, Reply, Steps, join_notes
 
 
 def respond(generation: Generation, chunks: Callable[[Json], Chunks]) -> Steps:

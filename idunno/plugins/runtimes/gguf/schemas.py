@@ -12,9 +12,9 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from idunno.models.openai import ApiError
-from idunno.models.request_fields import changed
 from idunno.plugins.runtimes.gguf.patterns import UnsupportedPattern, rewrite
+from idunno.plugins.runtimes.interface import ApiError
+from idunno.plugins.runtimes.interface.loading import request_fields
 
 Schema: TypeAlias = dict[str, Any]
 
@@ -148,7 +148,7 @@ def _applied_to(type_: str, place: Schema) -> tuple[str, ...]:
 
 def _ignored(place: Schema, applied: set[str]) -> list[str]:
     names = [*_OF_ANY_TYPE, *(name for type_ in _types(place) or _OF_TYPE for name in _OF_TYPE.get(type_, ()))]
-    return changed(place, {name: _DEFAULTS.get(name, ()) for name in names if name not in applied})
+    return request_fields.changed(place, {name: _DEFAULTS.get(name, ()) for name in names if name not in applied})
 
 
 def _types(place: Schema) -> list[str]:

@@ -4,8 +4,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from idunno.base.errors import InvalidArgument
 from idunno.plugins.runtimes.gguf.header import Header
+from idunno.plugins.runtimes.interface import InvalidArgument
 
 OPTIONS: Final = {"context": 1 << 24, "slots": 32}
 """Each with its maximum."""

@@ -16,9 +16,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-from idunno.base.malloc import give_back_free_memory
-from idunno.models.hosted.execution import ModelPart
+from idunno.plugins.runtimes.compiled import hooks
 from idunno.plugins.runtimes.compiled.estimators import LINEAR
+from idunno.plugins.runtimes.compiled.hooks import Method
 from idunno.plugins.runtimes.compiled.parts import Declined, Unsupported
 from idunno.plugins.runtimes.compiled.race import Race, size_class
 from idunno.plugins.runtimes.in_place import catboost_rows, programs
@@ -30,12 +30,11 @@ from idunno.plugins.runtimes.in_place.records import CALLS_MIN, Entry, History, 
 from idunno.plugins.runtimes.in_place.snapshot import Snapshot
 from idunno.plugins.runtimes.in_place.usage import Usage, weight_of
 from idunno.plugins.runtimes.in_place.vectorizers import VECTORIZERS
+from idunno.plugins.runtimes.interface import Predictor
+from idunno.plugins.runtimes.interface.compiling import Missing, ModelPart, checking, give_back_free_memory
 from idunno.plugins.runtimes.tabular.boosters import catboost_threads
-from idunno.runner.patching import checking
-from idunno.runner.patching.hooks import Method
-from idunno.runtimes.common.tables import class_of
-from idunno.runtimes.trees.ensemble import UnusableTrees
-from idunno.runtimes.trees.library import Missing
+from idunno.plugins.runtimes.tabular.estimators import class_of
+from idunno.plugins.runtimes.trees.ensemble import UnusableTrees
 
 WAIT_S: Final = 5.0
 """For another thread's compilation, which calls of the library would starve of the GIL."""
@@ -64,6 +63,16 @@ class _Running:
 class _Thread(threading.local):
     def __init__(self) -> None:
         self.running = _Running()  # each access to a thread's own attribute is slow
+
+
+def start(loaded: object, on_mismatch: Callable[[], None], on_parts: Callable[[list[ModelPart]], None]) -> None:
+    """From now on the hooks call an accelerator. `loaded`: what the kind's `load` has returned."""
+    predictor = loaded if isinstance(loaded, Predictor) and loaded.fast is None else None
+    # A model file's objects last. If it is compiled whole, they get only the declined calls.
+    eager = predictor is not None and bool(predictor.execution)
+    hooks.accelerator = accelerator = Accelerator(on_mismatch, on_parts, eager=eager)
+    if predictor is not None and predictor.form == "frame":
+        accelerator.read_boosters()
 
 
 class Accelerator:

@@ -9,12 +9,11 @@ from typing import Any, Final
 
 import numpy as np
 
-from idunno.inputs.common.cells import map_distinct
-from idunno.inputs.common.rows import Array
 from idunno.plugins.runtimes.compiled.guard import ROWS_COMPARED
 from idunno.plugins.runtimes.compiled.inputs import UNKNOWN
 from idunno.plugins.runtimes.compiled.parts import Declined, Feature, Unsupported, decline_if
-from idunno.runtimes.common.tables import class_of
+from idunno.plugins.runtimes.interface.arrays import Array, map_distinct
+from idunno.plugins.runtimes.tabular.estimators import class_of
 
 NUMBERS: Final = frozenset(map(np.dtype, "?bhilBHILfd"))
 CSR: Final = ("scipy.csr_matrix", "scipy.csr_array")

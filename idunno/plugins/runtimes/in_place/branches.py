@@ -20,8 +20,8 @@ from idunno.plugins.runtimes.in_place.arguments import CSR, NUMBERS, Rows, Table
 from idunno.plugins.runtimes.in_place.forms import Form, Library
 from idunno.plugins.runtimes.in_place.programs import of_transformer
 from idunno.plugins.runtimes.in_place.results import are_same, csr_hstack, csr_of
-from idunno.runner.patching.checking import check, is_busy
-from idunno.runtimes.common.tables import class_of
+from idunno.plugins.runtimes.interface.compiling import checking
+from idunno.plugins.runtimes.tabular.estimators import class_of
 
 
 @dataclass(eq=False)
@@ -103,11 +103,11 @@ class Branches(Form):
             self._stacks_alike = False
             return self._by_library(outcomes, rows)
         result = self._stacked([prepared[:, one] if isinstance(one, slice) else outcomes[one] for one in self._order])
-        if self._stacks_alike and (not self._stacking.is_due(rows.count) or is_busy()):
+        if self._stacks_alike and (not self._stacking.is_due(rows.count) or checking.is_busy()):
             return result
-        if is_busy():
+        if checking.is_busy():
             return self._by_library(outcomes, rows)
-        with self._stacking.comparing(), check():
+        with self._stacking.comparing(), checking.check():
             expected = self._by_library(outcomes, rows)
             self._stacks_alike = are_same(result, expected)
         return expected

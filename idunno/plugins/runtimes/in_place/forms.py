@@ -14,7 +14,7 @@ from idunno.plugins.runtimes.compiled.race import Stopwatch
 from idunno.plugins.runtimes.in_place.arguments import Rows, rows_of
 from idunno.plugins.runtimes.in_place.programs import Program
 from idunno.plugins.runtimes.in_place.results import are_same, packer_like
-from idunno.runner.patching.checking import check, is_busy
+from idunno.plugins.runtimes.interface.compiling import checking
 
 Library: TypeAlias = Callable[..., Any]
 """The library's own method, which takes an estimator and its input."""
@@ -35,7 +35,7 @@ class Form:
         self.how, self._compute, self._library, self._sampling = program.how, program.compute, library, Sampling()
         sample = rows_of(rows.sample())
         try:
-            with check() as self._warnings:
+            with checking.check() as self._warnings:
                 expected = library(model, sample.given)
         except Exception as error:
             raise Postponed(f"the library rejected the input with {type(error).__name__}") from error
@@ -43,7 +43,7 @@ class Form:
             if not warning.is_repeatable:
                 raise Postponed(f"the library gave a {warning.category.__name__}")
         self._pack, probes = packer_like(expected), program.probes(rows)
-        with self._sampling.comparing(), check() as warned:
+        with self._sampling.comparing(), checking.check() as warned:
             stopwatch = Stopwatch()
             theirs = library(model, probes.given)
             library_s = stopwatch.lap_s()
@@ -58,8 +58,8 @@ class Form:
     def prepare(self, model: Any, rows: Rows) -> Any:
         """The part of a call that has no effects. If it raises, the library must get the call."""
         result = self._result(rows)
-        if self._sampling.is_due(rows.count) and not is_busy():
-            with self._sampling.comparing(), check():
+        if self._sampling.is_due(rows.count) and not checking.is_busy():
+            with self._sampling.comparing(), checking.check():
                 self._compare(model, rows_of(rows.sample()))
         return result
 

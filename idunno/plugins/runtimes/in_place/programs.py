@@ -10,9 +10,8 @@ from typing import Any, Final, Literal, TypeAlias
 
 import numpy as np
 
-from idunno.inputs.common.rows import Array
-from idunno.models.signature import COMPILED
 from idunno.plugins.runtimes.compiled import boosters, estimators, steps
+from idunno.plugins.runtimes.compiled.hooks import LIBRARIES
 from idunno.plugins.runtimes.compiled.inputs import probe_columns
 from idunno.plugins.runtimes.compiled.model import BLOCK_CELLS, BLOCK_ROWS_MIN, Compiler, accepted_probes
 from idunno.plugins.runtimes.compiled.parts import (
@@ -29,11 +28,12 @@ from idunno.plugins.runtimes.compiled.parts import (
 )
 from idunno.plugins.runtimes.in_place.arguments import Matrix, Rows, Table, rows_of
 from idunno.plugins.runtimes.in_place.results import csr_of
+from idunno.plugins.runtimes.interface import COMPILED
+from idunno.plugins.runtimes.interface.arrays import Array
+from idunno.plugins.runtimes.interface.compiling import map_blocks
 from idunno.plugins.runtimes.tabular.boosters import Booster, XGBoost
 from idunno.plugins.runtimes.tabular.columns import EXACT_MAX
-from idunno.runner.jobs.threads import map_blocks
-from idunno.runner.patching.hooks import LIBRARIES
-from idunno.runtimes.common.tables import class_of, library_of
+from idunno.plugins.runtimes.tabular.estimators import class_of, library_of
 
 ESTIMATORS: Final = frozenset((*estimators.COMPILERS, *boosters.XGBOOST, *boosters.LIGHTGBM, *boosters.CATBOOST))
 TRANSFORMERS: Final = frozenset((*steps.COMPILERS, "sklearn.Pipeline")) - {"sklearn.FunctionTransformer"}

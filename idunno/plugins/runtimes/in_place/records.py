@@ -7,12 +7,12 @@ from collections.abc import Hashable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from idunno.models.hosted.execution import ModelPart
+from idunno.plugins.runtimes.compiled.hooks import Method
 from idunno.plugins.runtimes.compiled.race import Race
 from idunno.plugins.runtimes.in_place.forms import Form
 from idunno.plugins.runtimes.in_place.programs import Trees
 from idunno.plugins.runtimes.in_place.snapshot import Snapshot
-from idunno.runner.patching.hooks import Method
+from idunno.plugins.runtimes.interface.compiling import ModelPart
 
 WORK_S: Final = 0.03
 CALLS_MIN: Final = 3

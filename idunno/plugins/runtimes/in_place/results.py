@@ -10,10 +10,10 @@ from typing import Any, Final, Literal, TypeAlias
 
 import numpy as np
 
-from idunno.inputs.common.rows import Array
 from idunno.plugins.runtimes.compiled.parts import Unsupported
 from idunno.plugins.runtimes.in_place.arguments import CSR
-from idunno.runtimes.common.tables import class_of
+from idunno.plugins.runtimes.interface.arrays import Array
+from idunno.plugins.runtimes.tabular.estimators import class_of
 
 Pack: TypeAlias = Callable[[Any, Any], Any]
 """From the computed values and the call's argument to its result."""

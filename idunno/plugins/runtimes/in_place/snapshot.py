@@ -12,10 +12,10 @@ from typing import Any, Final
 
 import numpy as np
 
-from idunno.inputs.common.rows import Array
+from idunno.plugins.runtimes.compiled.hooks import LIBRARIES, METHODS
 from idunno.plugins.runtimes.compiled.parts import Unsupported
-from idunno.runner.patching.hooks import LIBRARIES, METHODS
-from idunno.runtimes.common.tables import library_of
+from idunno.plugins.runtimes.interface.arrays import Array
+from idunno.plugins.runtimes.tabular.estimators import library_of
 
 VALUES_MAX: Final = 100_000
 BYTES_MAX: Final = 1 << 20

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from idunno.models.hosted.execution import ModelPart
+from idunno.plugins.runtimes.interface.compiling import ModelPart
 
 PARTS_MAX: Final = 64
 REPORT_S: Final = 1.0

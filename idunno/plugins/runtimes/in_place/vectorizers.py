@@ -12,11 +12,11 @@ from typing import Any, Final
 
 import numpy as np
 
-from idunno.inputs.common.rows import Array
 from idunno.plugins.runtimes.compiled.parts import Declined, Unsupported
 from idunno.plugins.runtimes.in_place.arguments import Rows, rows_of
 from idunno.plugins.runtimes.in_place.programs import Program
 from idunno.plugins.runtimes.in_place.results import csr
+from idunno.plugins.runtimes.interface.arrays import Array
 
 _PROBED_WORDS: Final = 600
 _CELLS: Final = frozenset((str, int, float, bool, type(None), np.int64, np.float64))

@@ -8,14 +8,20 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from idunno.base.errors import InvalidArgument
-from idunno.models.kinds.contents import first, yaml_value
-from idunno.models.kinds.files import REQUIREMENTS, files_in, with_packages
-from idunno.models.kinds.interface import Found, Kind
-from idunno.models.kinds.unknown import BY_CODE
-from idunno.models.requirements.lines import lines_in, lines_of, merged, pinned
+from idunno.plugins.runtimes.common.files import first, with_packages, yaml_value
+from idunno.plugins.runtimes.interface import Found, InvalidArgument, Kind
+from idunno.plugins.runtimes.interface.finding import (
+    BY_CODE,
+    REQUIREMENTS,
+    files_in,
+    lines_in,
+    lines_of,
+    merged,
+    pinned,
+)
+from idunno.plugins.runtimes.registry import FOLDER_MARKERS
 
-DESCRIPTION: Final = "MLmodel"
+DESCRIPTION: Final = FOLDER_MARKERS["mlflow"]
 OLD_MLFLOW: Final = re.compile(r"(wheels/)?mlflow([-_]skinny)?(\[.*\])?( *== *|-)(1|2\.\d|2\.1[0-5])\b")
 """Before 2.16, MLflow imports pkg_resources without declaring it. setuptools 82 has removed it."""
 

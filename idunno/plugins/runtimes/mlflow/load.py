@@ -15,14 +15,25 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Final
 
-from idunno.models.columns import samples_of
-from idunno.models.kinds.interface import Predictor, Setup
-from idunno.models.parameters import shown_default
-from idunno.models.signature import BYTES, DATETIME, JSON, TEXT, Column, Parameter, Signature, TensorSpec
 from idunno.plugins.runtimes.boosters.load import xgboost_call
 from idunno.plugins.runtimes.compiled.accelerate import accelerate
+from idunno.plugins.runtimes.interface import (
+    BYTES,
+    DATETIME,
+    JSON,
+    TEXT,
+    Column,
+    Parameter,
+    Predictor,
+    Setup,
+    Signature,
+    TensorSpec,
+)
+from idunno.plugins.runtimes.interface.arrays import samples_of
+from idunno.plugins.runtimes.interface.loading import NO_EXPLAINER, Explainer, extended, shown_default
 from idunno.plugins.runtimes.mlflow.scoring import Scoring
 from idunno.plugins.runtimes.tabular.contributions import explainer_of
+from idunno.plugins.runtimes.tabular.estimators import class_of, lists_targets
 from idunno.plugins.runtimes.tabular.predictor import (
     as_trained,
     of_model,
@@ -31,11 +42,8 @@ from idunno.plugins.runtimes.tabular.predictor import (
     with_columns,
     with_findings,
 )
+from idunno.plugins.runtimes.tabular.row_wise import is_library, why_independent
 from idunno.plugins.runtimes.tabular.walk import Walk
-from idunno.runner.adapters.built_in import extended
-from idunno.runner.interface.contributions import NO_EXPLAINER, Explainer
-from idunno.runtimes.common.row_wise import is_library, why_independent
-from idunno.runtimes.common.tables import class_of, lists_targets
 
 TYPES: Final = {
     "boolean": "bool",

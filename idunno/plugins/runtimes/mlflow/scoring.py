@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from functools import cached_property
 from typing import Any, Final
 
-from idunno.models.kinds.interface import Invoked
+from idunno.plugins.runtimes.interface import Invoked
 
 _QUOTED_DATA: Final = re.compile(
     r"(?s)(?:Failed to predict data '|(?<=schema of data ')).*?(?:'\. \nError: |(?=' with))"

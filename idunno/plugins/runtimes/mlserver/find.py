@@ -10,16 +10,15 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from idunno.base.errors import InvalidArgument
-from idunno.base.ids import check_label
-from idunno.models.columns import listed
-from idunno.models.kinds.files import files_in, with_packages
-from idunno.models.kinds.interface import Found, Kind
 from idunno.plugins.runtimes.boosters import find as boosters
+from idunno.plugins.runtimes.common.files import with_packages
+from idunno.plugins.runtimes.interface import Found, InvalidArgument, Kind, listed
+from idunno.plugins.runtimes.interface.finding import check_label, files_in
 from idunno.plugins.runtimes.mlflow import find as mlflow
+from idunno.plugins.runtimes.registry import FOLDER_MARKERS
 from idunno.plugins.runtimes.sklearn import find as sklearn
 
-SETTINGS: Final = "model-settings.json"
+SETTINGS: Final = FOLDER_MARKERS["mlserver"]
 USUAL_FILES: Final = {
     "mlserver_sklearn": ("model.joblib", "model.pickle", "model.pkl"),
     "mlserver_xgboost": ("model.bst", "model.json", "model.ubj"),

@@ -17,19 +17,16 @@ from typing import Any, Final
 
 import numpy as np
 
-from idunno.models.kinds.interface import Predictor, Setup
-from idunno.models.signature import JSON, TensorSpec
 from idunno.plugins.runtimes.boosters import load as boosters
 from idunno.plugins.runtimes.boosters.xgboost_files import xgboost_model
 from idunno.plugins.runtimes.compiled.accelerate import accelerate
+from idunno.plugins.runtimes.interface import JSON, Predictor, Setup, TensorSpec
+from idunno.plugins.runtimes.interface.loading import enter, signature_of, waited
 from idunno.plugins.runtimes.mlflow import load as mlflow
 from idunno.plugins.runtimes.mlserver.find import SETTINGS, Settings, settings_of
 from idunno.plugins.runtimes.sklearn import load as sklearn
+from idunno.plugins.runtimes.tabular.estimators import labels_of
 from idunno.plugins.runtimes.tabular.predictor import of_model, walk_through
-from idunno.runner.signatures.functions import signature_of
-from idunno.runtimes.common.tables import labels_of
-from idunno.runtimes.python.asynchronous import waited
-from idunno.runtimes.python.load import enter
 
 DATATYPES: Final = {"b": "BOOL", "i": "INT64", "f": "FP64"}
 """MLServer's datatype for each numpy dtype kind. All others are BYTES."""

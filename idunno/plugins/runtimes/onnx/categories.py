@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 
-from idunno.base.disk import Buffer
 from idunno.plugins.runtimes.onnx.files import nodes, strings
 
 ENCODERS: Final = frozenset((b"OneHotEncoder", b"LabelEncoder", b"CategoryMapper"))
@@ -31,7 +30,7 @@ _STRING_DATA: Final = 6  # of a tensor
 
 
 def categories_known(
-    content: Buffer, inputs: Iterable[str], passing: Collection[bytes] = RESHAPE_OPS
+    content: bytes | memoryview, inputs: Iterable[str], passing: Collection[bytes] = RESHAPE_OPS
 ) -> Mapping[str, frozenset[str]]:
     """The categories of each of these text inputs. `content` is the whole .onnx file."""
     known: dict[str, set[str]] = {name: set() for name in inputs}
@@ -47,7 +46,7 @@ def categories_known(
     return {name: frozenset(words) for name, words in known.items()}
 
 
-def _categories(content: Buffer, start: int, end: int) -> Iterator[bytes]:
+def _categories(content: bytes | memoryview, start: int, end: int) -> Iterator[bytes]:
     """The strings of an attribute, if it has an encoder's categories."""
     if not _CATEGORIES.isdisjoint(strings(content, start, end, _NAME)):
         yield from strings(content, start, end, _STRINGS)

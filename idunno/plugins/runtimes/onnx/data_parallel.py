@@ -16,7 +16,7 @@ from typing import Any, Final, TypeAlias
 
 import numpy as np
 
-from idunno.inputs.tensors.feeds import Group
+from idunno.plugins.runtimes.interface.loading import Group
 
 WEIGHT_BYTES_MAX: Final = 64 << 20
 """A larger model is not worth the memory of a second copy."""

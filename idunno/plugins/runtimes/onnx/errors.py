@@ -7,7 +7,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from idunno.base.text import one_line
+from idunno.plugins.runtimes.interface import one_line
 
 _KIND: Final = re.compile(r"\[ONNXRuntimeError\] : \d+ : (\w+) : ")
 _LOADED: Final = re.compile(r"Load model from .*? failed:")

@@ -13,9 +13,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from idunno.base.disk import Buffer
-from idunno.base.errors import InvalidArgument
-from idunno.base.ids import check_file_name
+from idunno.plugins.runtimes.interface import InvalidArgument
+from idunno.plugins.runtimes.interface.finding import check_file_name
 
 DATA_FILES_MAX: Final = 900
 """A model in a cluster has at most 1,000 files. Exporters write one, or one for each tensor."""
@@ -56,7 +55,7 @@ def map_file(path: str | Path) -> Iterator[memoryview]:
         yield view
 
 
-def data_files(content: Buffer) -> list[str]:
+def data_files(content: bytes | memoryview) -> list[str]:
     """The names of the data files that a model needs, relative to the model's own folder.
 
     `content` is the whole .onnx file. Raises InvalidArgument for a name that leaves the folder, and
@@ -83,7 +82,7 @@ def _inside(name: str) -> str:
         ) from None
 
 
-def _data_locations(view: Buffer) -> Iterator[str]:
+def _data_locations(view: bytes | memoryview) -> Iterator[str]:
     """The location of each tensor that is kept outside the file."""
     todo = [("model", 0, len(view), 0)]
     while todo:
@@ -102,7 +101,7 @@ def _data_locations(view: Buffer) -> Iterator[str]:
             todo.extend(reversed(found))
 
 
-def _location(view: Buffer, start: int, end: int) -> str | None:
+def _location(view: bytes | memoryview, start: int, end: int) -> str | None:
     """Where a tensor's values are; None if they are in the tensor itself."""
     location, external = None, False
     for number, value, first, last in fields(view, start, end):
@@ -115,7 +114,7 @@ def _location(view: Buffer, start: int, end: int) -> str | None:
     return location if external else None
 
 
-def nodes(view: Buffer) -> Iterator[tuple[bytes, list[bytes], list[bytes], list[tuple[int, int]]]]:
+def nodes(view: bytes | memoryview) -> Iterator[tuple[bytes, list[bytes], list[bytes], list[tuple[int, int]]]]:
     """Each node's operator, inputs, outputs and attribute offsets, in topological order."""
     for start, end in _ranges(view, 0, len(view), _GRAPH, _NODE):
         operator, takes, gives, attributes = b"", list[bytes](), list[bytes](), list[tuple[int, int]]()
@@ -131,17 +130,17 @@ def nodes(view: Buffer) -> Iterator[tuple[bytes, list[bytes], list[bytes], list[
         yield operator, takes, gives, attributes
 
 
-def node_names(view: Buffer) -> Iterator[str]:
+def node_names(view: bytes | memoryview) -> Iterator[str]:
     """In the order of `nodes`; "" for one without a name."""
     for place in _ranges(view, 0, len(view), _GRAPH, _NODE):
         yield b"".join(strings(view, *place, _NODE_NAME)).decode(errors="replace")
 
 
-def description(view: Buffer) -> str:
+def description(view: bytes | memoryview) -> str:
     return b"".join(strings(view, 0, len(view), _DOC_STRING)).decode(errors="replace")
 
 
-def weight_lengths(view: Buffer) -> dict[bytes, int]:
+def weight_lengths(view: bytes | memoryview) -> dict[bytes, int]:
     """The length of each weight's first axis; 0: it has none."""
     return {
         name: next((value for number, value, _, _ in fields(view, *place) if number == _DIMENSION), 0)
@@ -150,7 +149,7 @@ def weight_lengths(view: Buffer) -> dict[bytes, int]:
     }
 
 
-def first_shape(view: Buffer) -> list[int]:
+def first_shape(view: bytes | memoryview) -> list[int]:
     """The first input's shape; 0 is a dynamic length. Old models list weights as inputs, too."""
     weights = set(strings(view, 0, len(view), _GRAPH, _INITIALIZER, _TENSOR_NAME))
     for place in _ranges(view, 0, len(view), _GRAPH, _GRAPH_INPUT):
@@ -160,19 +159,19 @@ def first_shape(view: Buffer) -> list[int]:
     return []
 
 
-def strings(view: Buffer, start: int, end: int, *path: int) -> Iterator[bytes]:
+def strings(view: bytes | memoryview, start: int, end: int, *path: int) -> Iterator[bytes]:
     """The contents of the nested fields at this path of field numbers."""
     return (bytes(view[first:last]) for first, last in _ranges(view, start, end, *path))
 
 
-def _ranges(view: Buffer, start: int, end: int, *path: int) -> Iterator[tuple[int, int]]:
+def _ranges(view: bytes | memoryview, start: int, end: int, *path: int) -> Iterator[tuple[int, int]]:
     """The byte ranges of the nested fields at this path of field numbers."""
     for number, _, first, last in fields(view, start, end):
         if number == path[0]:
             yield from _ranges(view, first, last, *path[1:]) if path[1:] else [(first, last)]
 
 
-def fields(view: Buffer, start: int, end: int) -> Iterator[tuple[int, int, int, int]]:
+def fields(view: bytes | memoryview, start: int, end: int) -> Iterator[tuple[int, int, int, int]]:
     """The fields of the message in view[start:end]: number, value (of a number), and where its
     bytes begin and end. It ends early where the message is not valid."""
     at = start
@@ -196,7 +195,7 @@ def fields(view: Buffer, start: int, end: int) -> Iterator[tuple[int, int, int, 
         yield tag >> 3, value, first, at
 
 
-def _varint(view: Buffer, at: int, end: int) -> tuple[int, int]:
+def _varint(view: bytes | memoryview, at: int, end: int) -> tuple[int, int]:
     """A number and the offset after it, which is past `end` if the number is truncated."""
     value = shift = 0
     while at < end and shift < 70:

@@ -10,13 +10,9 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from idunno.base.errors import InvalidArgument
-from idunno.base.text import some_of
-from idunno.models import configs, model_toml
-from idunno.models.kinds.contents import true_suffix
-from idunno.models.kinds.files import model_file, toml_files
-from idunno.models.kinds.interface import Found, Kind, ModelFile
 from idunno.plugins.runtimes.export import image_plans
+from idunno.plugins.runtimes.interface import Found, InvalidArgument, Kind, ModelFile, configs, model_toml, some_of
+from idunno.plugins.runtimes.interface.finding import model_file, pieces, toml_files, true_suffix
 from idunno.plugins.runtimes.onnx.files import data_files, map_file
 
 
@@ -94,6 +90,11 @@ def _with_what_it_names(model: Path, toml: Path) -> list[ModelFile]:
     return list({file.name: file for file in files}.values())
 
 
+def _fits_in_process(folder: Path) -> bool:
+    """This operator may need $LOCPATH (session.py)."""
+    return not any(b"StringNormalizer" in piece for path in folder.glob("*.onnx") for piece in pieces(path))
+
+
 KIND: Final = Kind(
     "onnx",
     find,
@@ -101,4 +102,5 @@ KIND: Final = Kind(
     runs_code=False,
     select=image_plans.select,
     libraries=("onnxruntime",),
+    fits_in_process=_fits_in_process,
 )

@@ -7,21 +7,14 @@ from __future__ import annotations
 
 import mmap
 import os
-import threading
-import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
 import onnxruntime as ort
-from msgspec.structs import replace
 
-from idunno.base.errors import InvalidArgument, ModelFailed
-from idunno.inputs.tensors.feeds import Group
-from idunno.models import model_toml
-from idunno.models.batching import Mode, Reason
-from idunno.models.kinds.interface import Setup
-from idunno.models.signature import DESCRIPTION_CHARACTERS_MAX, TEXT, Signature
+from idunno.plugins.runtimes.interface import ModelFailed, Setup
+from idunno.plugins.runtimes.interface.loading import CallContext, GraphModel, Group, Results
 from idunno.plugins.runtimes.onnx import memory
 from idunno.plugins.runtimes.onnx.categories import categories_known
 from idunno.plugins.runtimes.onnx.data_parallel import DataParallel
@@ -30,11 +23,6 @@ from idunno.plugins.runtimes.onnx.files import description, map_file
 from idunno.plugins.runtimes.onnx.lookups import find_lookups
 from idunno.plugins.runtimes.onnx.session import open_session
 from idunno.plugins.runtimes.onnx.warnings import InputWarnings
-from idunno.runner.batching import synthetic
-from idunno.runner.batching.invariance import Check
-from idunno.runner.batching.one_call import call_raw, in_signature_order
-from idunno.runner.interface.model import CallContext, Results, SelfDescribing, Unit
-from idunno.runner.interface.signature import TYPES, Argument, metadata_files, signature_of, validate_labels
 
 
 def load(setup: Setup) -> OnnxModel:
@@ -64,11 +52,11 @@ def _open(
         raise ModelFailed(f"{name} cannot be loaded: {reason(error, folder)}") from error
 
 
-class OnnxModel(SelfDescribing):
+class OnnxModel(GraphModel):
     """A session on one model file."""
 
     def __init__(self, session: ort.InferenceSession, path: str, setup: Setup) -> None:
-        self._session, self._path, self._setup = session, path, setup
+        self._session, self._path = session, path
         self._names = [output.name for output in session.get_outputs()]
         self._columns = self._names if len(self._names) > 1 else [""]
         self._options = ort.RunOptions()
@@ -80,26 +68,18 @@ class OnnxModel(SelfDescribing):
         weight_bytes = sum(file.stat().st_size for file in setup.folder.rglob("*") if file.is_file())
         threads = setup.threads if setup.to_gpu is None else 1  # the second session would be the CPU's
         self._parallel = DataParallel(session, partial(_open, path, 1, plans_memory=False), threads, weight_bytes)
-        if setup.signature is None or not setup.signature.batching.is_decided:
-            self.unknown_axes = self._declared()[1]
+        super().__init__(setup, session.get_inputs(), session.get_outputs())
 
     def run(self, rows: Group, context: CallContext) -> Results:
         def run(session: ort.InferenceSession, some: Group) -> list[Any]:
             return list(session.run(self._names, some.arrays(context.signature.inputs), self._options))
 
-        outputs = self._parallel.run(run, rows) if self._may_divide(context) else run(self._session, rows)
+        may_divide = self._returns_tensors and self.may_divide(context)
+        outputs = self._parallel.run(run, rows) if may_divide else run(self._session, rows)
         return Results(dict(zip(self._columns, outputs, strict=True)))
 
-    def _may_divide(self, context: CallContext) -> bool:
-        """Whether these are independent rows of a job, on the first axis of each array."""
-        policy = context.policy
-        if context.unit is not Unit.CHUNK or policy.mode is not Mode.TOGETHER or policy.size:
-            return False
-        is_moved = any(spec.batch_axis for spec in context.signature.inputs)
-        return self._returns_tensors and set(policy.axes) == {0} and not is_moved
-
     def explain(self, error: BaseException, rows: Group, context: CallContext) -> str:
-        return reason(error, str(self._setup.folder))
+        return reason(error, str(self.setup.folder))
 
     def note(self, groups: Iterable[Group], context: CallContext) -> str:
         if self._warnings is None:
@@ -111,90 +91,20 @@ class OnnxModel(SelfDescribing):
         self._parallel.free_memory()
         memory.free_unused()
 
-    def adopt(self, stored: Signature) -> Signature:
-        policy = stored.batching
-        if policy.merged is None:
-            stored = stored.with_batching(replace(policy, merged=policy.mode is not Mode.ALONE))
-        if stored.image is not None and (options := self._setup.settings.get("image")):
-            stated = model_toml.of_folder(self._setup.folder).image
-            stored = replace(
-                stored, picture=replace(stored.image, **{key: options[key] for key in options.keys() - stated})
-            )
-        task = self._setup.settings.get("task")  # it was exported from a repository
-        return replace(stored, task=task, source=self._setup.source) if task else stored
-
-    def describe(self) -> Signature:
-        """Raises InvalidArgument if model.toml contradicts the model, or must settle a doubt."""
-        declared, unknown_axes = self._declared()
-        if unsure := declared.sources.get("missing"):
-            raise InvalidArgument(
-                f"{unsure}, so it is not known which stands for a missing string: name that in the model's .toml "
-                'file, as in `missing = "nan"`, or write `missing = ""` if none does'
-            )
-        signature = self._checked(declared, unknown_axes) if self._setup.prove else synthetic.after_crash(declared)
-        if not declared.batching.is_decided:
-            signature = self._with_other_axes(signature, declared)
+    def categories(self, texts: Sequence[str]) -> Mapping[str, frozenset[str]]:
         with map_file(self._path) as view:
-            return replace(validate_labels(signature), description=description(view)[:DESCRIPTION_CHARACTERS_MAX])
+            return categories_known(view, texts)
 
-    def _with_other_axes(self, signature: Signature, declared: Signature) -> Signature:
-        """If rows seem to interact, the first axis may not be the batch axis."""
-        if signature.batching.mode is Mode.ALONE:
-            other, unknown_axes = self._declared(second_axis=True)
-            if other.inputs != declared.inputs and (checked := self._checked(other, unknown_axes)).batching.is_batched:
-                signature = checked
-        policy = signature.batching
-        if policy.size > 1 and _scales_together(self._path):
-            why = "dynamic quantization scales by the largest value of a batch, so rows would interact"
-            return signature.with_batching(policy.decide(Mode.ALONE, Reason.OTHER, why))
-        if policy.size > 1 and policy.mode is Mode.ALONE and not (one := self._declared(no_axis=True)[0]).batching.size:
-            why = f"a call takes one row: {policy.explanation}"
-            return one.with_batching(one.batching.decide(Mode.ALONE, Reason.OTHER, why))
-        return signature
+    def description(self) -> str:
+        with map_file(self._path) as view:
+            return description(view)
 
-    def _declared(self, *, second_axis: bool = False, no_axis: bool = False) -> tuple[Signature, frozenset[str]]:
-        inputs, outputs = self._session.get_inputs(), self._session.get_outputs()
-        files, categories = metadata_files(self._setup.folder), _categories(self._path, inputs)
-        return signature_of(inputs, outputs, files, categories, second_axis=second_axis, no_axis=no_axis)
+    def scales_together(self) -> bool:
+        with open(self._path, "rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
+            return content.find(b"DynamicQuantizeLinear") >= 0
 
-    def _checked(self, declared: Signature, unknown_axes: frozenset[str]) -> Signature:
-        """After the check on synthetic rows."""
-        context, options = CallContext(declared, declared.batching), self._options
-        # A session keeps nothing from run to run, so unlike code it can be stopped without harm.
-        timer = threading.Timer(synthetic.CHECK_S, setattr, (options, "terminate", True))
-
-        def run(rows: Group) -> list[Any]:
-            try:
-                with self._setup.watchdog():
-                    return in_signature_order(call_raw(self, rows, context), declared.outputs, rows.count)
-            except ModelFailed:
-                if options.terminate:
-                    raise synthetic.OutOfTime from None
-                raise
-
-        timer.start()
-        try:
-            policy = synthetic.check_synthetic(declared, Check(declared.outputs, run, time.perf_counter, unknown_axes))
-        finally:
-            timer.cancel()
-            timer.join()
-            options.terminate = False
-        return synthetic.with_verdict(declared, policy)
-
-
-def _scales_together(path: str) -> bool:
-    """Whether the model is quantized by the values of each batch (`quantize_dynamic`)."""
-    with open(path, "rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
-        return content.find(b"DynamicQuantizeLinear") >= 0
-
-
-def _categories(path: str, inputs: Sequence[Argument]) -> Mapping[str, frozenset[str]]:
-    """The known categories of each text input."""
-    texts = [one.name for one in inputs if TYPES.get(one.type) == TEXT]
-    if not texts:
-        return {}
-    with map_file(path) as view:
-        return categories_known(view, texts)
+    def interrupt(self, is_wanted: bool) -> None:
+        self._options.terminate = is_wanted
 
 
 def _model_file(folder: str) -> str:

@@ -10,10 +10,9 @@ from typing import Final
 
 import numpy as np
 
-from idunno.inputs.common.rows import Array
-from idunno.inputs.tensors.feeds import Group
-from idunno.models.columns import MISSING_MARKERS, listed, new_categories
-from idunno.models.signature import TEXT, Signature, TensorSpec
+from idunno.plugins.runtimes.interface import TEXT, Signature, TensorSpec, listed
+from idunno.plugins.runtimes.interface.arrays import MISSING_MARKERS, Array, new_categories
+from idunno.plugins.runtimes.interface.loading import Group
 from idunno.plugins.runtimes.onnx.categories import RESHAPE_OPS, categories_known
 from idunno.plugins.runtimes.onnx.files import fields, nodes, strings
 

@@ -6,12 +6,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from idunno.base.errors import InvalidArgument
-from idunno.models.kinds.contents import first, head, members
-from idunno.models.kinds.files import REQUIREMENTS, found_file, only_of_format
-from idunno.models.kinds.interface import Found, Kind
-from idunno.models.kinds.unknown import BY_CODE
-from idunno.models.requirements.lines import pinned
+from idunno.plugins.runtimes.common.files import first, members, only_of_format
+from idunno.plugins.runtimes.interface import Found, InvalidArgument, Kind
+from idunno.plugins.runtimes.interface.finding import BY_CODE, REQUIREMENTS, found_file, head, pinned
 
 SUFFIXES: Final = (".pt2", ".pt", ".pth", ".torchscript", ".jit")
 PROGRAM: Final = r"(.*/)?(models/[^/]+\.json|serialized_exported_program\.json)"

@@ -11,10 +11,8 @@ from typing import Any
 import torch
 from torch.utils import _pytree as pytree
 
-from idunno.base.errors import ModelFailed
-from idunno.models.kinds.contents import members
-from idunno.models.kinds.interface import Predictor, Setup
-from idunno.models.signature import TensorSpec
+from idunno.plugins.runtimes.common.files import members
+from idunno.plugins.runtimes.interface import ModelFailed, Predictor, Setup, TensorSpec
 from idunno.plugins.runtimes.pytorch.find import SCRIPT, operator_packages
 
 

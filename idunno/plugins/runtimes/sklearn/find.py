@@ -10,19 +10,29 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from idunno.base.errors import InvalidArgument
-from idunno.models.columns import listed
-from idunno.models.kinds.contents import PICKLES, first, head, members, pieces
-from idunno.models.kinds.files import REQUIREMENTS, found_file, only_of_format
-from idunno.models.kinds.interface import Found, Kind
-from idunno.models.kinds.releases import numbers_of
-from idunno.models.known.imports import IMPORTS
-from idunno.models.requirements.lines import pinned
 from idunno.plugins.runtimes.boosters.find import OLD_SCIKIT_LEARN, pickle_requirements, xgboost_version
+from idunno.plugins.runtimes.common.files import first, members, only_of_format
+from idunno.plugins.runtimes.interface import Found, InvalidArgument, Kind, listed, model_toml, objects
+from idunno.plugins.runtimes.interface.finding import (
+    ENTRY,
+    PICKLES,
+    REQUIREMENTS,
+    found_file,
+    head,
+    numbers_of,
+    pieces,
+    pinned,
+)
 
 SUFFIXES: Final = (".skops", *PICKLES)
-_PICKLED: Final = "sklearn xgboost lightgbm catboost statsmodels imblearn category_encoders feature_engine cloudpickle"
-PACKAGES: Final = {module: IMPORTS[module] for module in _PICKLED.split()}
+PACKAGES: Final = {
+    "sklearn": "scikit-learn",
+    **{name: name for name in ("xgboost", "lightgbm", "catboost", "statsmodels")},
+    "imblearn": "imbalanced-learn",
+    "category_encoders": "category-encoders",
+    "feature_engine": "feature-engine",
+    "cloudpickle": "cloudpickle",
+}
 """Modules that pickled models often hold, with their packages."""
 _MODULES: Final = {package: re.compile(rb"%b\.[a-z_]" % name.encode()) for name, package in PACKAGES.items()}
 NUMPY_2_SINCE: Final = {"scikit-learn": [1, 4, 2], "catboost": [1, 2, 8]}
@@ -98,9 +108,17 @@ def _schema(model: Path) -> bytes:
     return schema
 
 
+def is_alone(folder: Path) -> bool:
+    """Whether the pickle has no file beside it that its code could import or open. Loading it then
+    leaves the process as it is."""
+    ours = (ENTRY, REQUIREMENTS, model_toml.NAME, objects.NAME)
+    return len([path for path in folder.iterdir() if path.name not in ours]) == 1
+
+
 KIND: Final = Kind(
     "sklearn",
     find,
     "idunno.plugins.runtimes.sklearn.load:load",
     libraries=("pandas", "sklearn.compose", "sklearn.ensemble"),
+    fits_in_process=is_alone,
 )

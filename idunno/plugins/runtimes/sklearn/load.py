@@ -12,19 +12,14 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from idunno.base.errors import ModelFailed
-from idunno.base.text import some_of
-from idunno.models import model_toml, objects
-from idunno.models.kinds.contents import head
-from idunno.models.kinds.files import REQUIREMENTS
-from idunno.models.kinds.folders import ENTRY
-from idunno.models.kinds.interface import Predictor, Setup
-from idunno.models.kinds.releases import mismatches
 from idunno.plugins.runtimes.boosters import load as boosters
 from idunno.plugins.runtimes.compiled.accelerate import accelerate
+from idunno.plugins.runtimes.interface import ModelFailed, Predictor, Setup, objects, some_of
+from idunno.plugins.runtimes.interface.finding import head, mismatches
+from idunno.plugins.runtimes.interface.loading import enter
+from idunno.plugins.runtimes.sklearn.find import is_alone
+from idunno.plugins.runtimes.tabular.estimators import library_of, methods_of, predict_of
 from idunno.plugins.runtimes.tabular.formulas import of_formula
-from idunno.runtimes.common.tables import library_of, methods_of, predict_of
-from idunno.runtimes.python.load import enter
 
 
 def load(setup: Setup) -> Predictor:
@@ -44,13 +39,6 @@ def _check_python(folder: Path) -> None:
             f"the code of {some_of(saved.code)} was saved by Python {saved.python}, but here is Python {objects.PYTHON}: "
             f"use it on Python {saved.python}, or deploy a folder with the saved model and a module with that code"
         )
-
-
-def is_alone(folder: Path) -> bool:
-    """Whether the pickle has no file beside it that its code could import or open. Loading it then
-    leaves the process as it is."""
-    ours = (ENTRY, REQUIREMENTS, model_toml.NAME, objects.NAME)
-    return len([path for path in folder.iterdir() if path.name not in ours]) == 1
 
 
 def _predictor(model: Any, setup: Setup) -> Predictor:

@@ -8,8 +8,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from idunno.inputs.common.cells import number
-from idunno.inputs.common.rows import Array
+from idunno.plugins.runtimes.interface.arrays import Array, number
 from idunno.plugins.runtimes.sparkml import tables, vectors
 from idunno.plugins.runtimes.sparkml.columns import (
     NUMBERS,

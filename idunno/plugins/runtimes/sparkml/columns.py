@@ -14,11 +14,7 @@ from typing import Any, Final, Literal, TypeAlias, TypeVar
 
 import numpy as np
 
-from idunno.base.errors import InvalidArgument
-from idunno.models import model_toml
-from idunno.models.kinds.interface import RowsRejected
-from idunno.models.parts import Parts
-from idunno.models.signature import TEXT
+from idunno.plugins.runtimes.interface import TEXT, InvalidArgument, Parts, RowsRejected, model_toml
 from idunno.plugins.runtimes.sparkml.folder import Stage
 
 T = TypeVar("T")

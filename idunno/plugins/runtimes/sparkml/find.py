@@ -5,12 +5,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from idunno.base.errors import InvalidArgument
-from idunno.models import model_toml
-from idunno.models.columns import listed
-from idunno.models.kinds.contents import head, yaml_value
-from idunno.models.kinds.files import FILES_MAX, model_file, toml_files
-from idunno.models.kinds.interface import Found, Kind
+from idunno.plugins.runtimes.common.files import yaml_value
+from idunno.plugins.runtimes.interface import Found, InvalidArgument, Kind, listed, model_toml
+from idunno.plugins.runtimes.interface.finding import FILES_MAX, head, model_file, toml_files
 from idunno.plugins.runtimes.sparkml.folder import Folder, Stage, parts
 
 TABLES: Final = ("data", "treesMetadata")

@@ -14,8 +14,8 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.base.errors import InvalidArgument
-from idunno.models.kinds.folders import whole
+from idunno.plugins.runtimes.interface import InvalidArgument
+from idunno.plugins.runtimes.interface.finding import whole
 
 METADATA_BYTES_MAX: Final = 8 * 1024 * 1024
 """For all stages together. Stop words and the labels of an IndexToString are the largest parts."""

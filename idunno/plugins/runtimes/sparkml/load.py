@@ -8,12 +8,18 @@ from typing import Any, Final
 
 import numpy as np
 
-from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.rows import Array
-from idunno.models import model_toml, signature
-from idunno.models.columns import new_categories, samples_of
-from idunno.models.kinds.interface import Predictor, RowsRejected, Setup
-from idunno.models.signature import JSON, TEXT, TensorSpec
+from idunno.plugins.runtimes.interface import (
+    JSON,
+    TEXT,
+    InvalidArgument,
+    Predictor,
+    RowsRejected,
+    Setup,
+    TensorSpec,
+    model_toml,
+)
+from idunno.plugins.runtimes.interface import Column as TypedColumn
+from idunno.plugins.runtimes.interface.arrays import Array, new_categories, samples_of
 from idunno.plugins.runtimes.sparkml import categories, numbers, predictors, tables, text, vectors
 from idunno.plugins.runtimes.sparkml.columns import NUMBERS, STRINGS, VECTORS, WORDS, Column, Graph, in_order
 from idunno.plugins.runtimes.sparkml.folder import Folder
@@ -44,7 +50,7 @@ def load(setup: Setup) -> Predictor:
         note_takes_columns=True,
         samples=samples_of({one.name: one.known for one in pipeline.inputs if one.known}),
         independent="each stage of Spark ML works row by row",
-        schema=[signature.Column(one.name, one.type) for one in pipeline.inputs if one.name in settings.integers],
+        schema=[TypedColumn(one.name, one.type) for one in pipeline.inputs if one.name in settings.integers],
     )
 
 

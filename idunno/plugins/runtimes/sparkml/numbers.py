@@ -10,10 +10,8 @@ from typing import Any, Final
 
 import numpy as np
 
-from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.rows import Array
-from idunno.models import model_toml
-from idunno.models.columns import listed
+from idunno.plugins.runtimes.interface import InvalidArgument, listed, model_toml
+from idunno.plugins.runtimes.interface.arrays import Array
 from idunno.plugins.runtimes.sparkml import tables, vectors
 from idunno.plugins.runtimes.sparkml.columns import NUMBERS, VECTORS, Builder, Column, Slot
 from idunno.plugins.runtimes.sparkml.vectors import Sparse, Vectors

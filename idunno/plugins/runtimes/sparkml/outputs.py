@@ -12,9 +12,7 @@ from typing import Final
 
 import numpy as np
 
-from idunno.base.errors import InvalidArgument
-from idunno.models import model_toml
-from idunno.models.columns import listed
+from idunno.plugins.runtimes.interface import InvalidArgument, listed, model_toml
 from idunno.plugins.runtimes.sparkml import predictors
 from idunno.plugins.runtimes.sparkml.columns import NUMBERS, STRINGS, Column, Graph, Slot, reading
 from idunno.plugins.runtimes.sparkml.folder import PREDICTORS

@@ -8,8 +8,8 @@ from typing import Final
 
 import numpy as np
 
-from idunno.inputs.common.rows import Array
 from idunno.plugins.runtimes.compiled.parts import Step, softmax, two_classes, unchanged
+from idunno.plugins.runtimes.interface.arrays import Array
 from idunno.plugins.runtimes.sparkml import tables, trees, vectors
 from idunno.plugins.runtimes.sparkml.categories import labels_of
 from idunno.plugins.runtimes.sparkml.columns import NUMBERS, VECTORS, Builder, Column, Slot

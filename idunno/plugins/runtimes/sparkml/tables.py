@@ -11,8 +11,8 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.rows import Array
+from idunno.plugins.runtimes.interface import InvalidArgument
+from idunno.plugins.runtimes.interface.arrays import Array
 from idunno.plugins.runtimes.sparkml.folder import Stage, parts
 
 VALUES_MAX: Final = 1 << 25

@@ -11,7 +11,7 @@ from typing import Annotated, Final, TypeAlias
 import msgspec
 import numpy as np
 
-from idunno.inputs.common.rows import Array
+from idunno.plugins.runtimes.interface.arrays import Array
 from idunno.plugins.runtimes.sparkml import tables, vectors
 from idunno.plugins.runtimes.sparkml.columns import STRINGS, VECTORS, WORDS, Builder, Column, Slot
 from idunno.plugins.runtimes.sparkml.patterns import Untranslatable, translate

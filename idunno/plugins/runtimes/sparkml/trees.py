@@ -1,4 +1,4 @@
-# Turns Spark's tables of nodes into the trees of the kernel (runtimes/trees).
+# Turns Spark's tables of nodes into the trees of the kernel (plugins/runtimes/trees).
 #
 # Rule 1: thresholds stay 64-bit floats. NaN goes right at a threshold.
 # Rule 2: Spark tests a split by category against the smaller of its two sets. So whatever is not a
@@ -14,15 +14,15 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from idunno.inputs.common.rows import Array
+from idunno.plugins.runtimes.interface.arrays import Array
+from idunno.plugins.runtimes.interface.compiling import library
 from idunno.plugins.runtimes.sparkml import tables, vectors
 from idunno.plugins.runtimes.sparkml.folder import Stage
 from idunno.plugins.runtimes.sparkml.vectors import Vectors
-from idunno.runtimes.trees import library
-from idunno.runtimes.trees.ensemble import Ensemble, Tree, UnusableTrees, below
-from idunno.runtimes.trees.fallback import scores_of
-from idunno.runtimes.trees.kernel import Kernel
-from idunno.runtimes.trees.layout import lay_out
+from idunno.plugins.runtimes.trees.ensemble import Ensemble, Tree, UnusableTrees, below
+from idunno.plugins.runtimes.trees.fallback import scores_of
+from idunno.plugins.runtimes.trees.kernel import Kernel
+from idunno.plugins.runtimes.trees.layout import lay_out
 
 BLOCK_CELLS: Final = 1 << 20
 """Rows times the features that the trees use."""

@@ -9,7 +9,7 @@ from typing import Any, Final, TypeAlias
 
 import numpy as np
 
-from idunno.inputs.common.rows import Array
+from idunno.plugins.runtimes.interface.arrays import Array
 
 DENSE_WIDTH_MAX: Final = 128
 """Wider vectors of counts or categories are sparse."""

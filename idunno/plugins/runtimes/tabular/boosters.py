@@ -17,13 +17,11 @@ from typing import Any, Final
 
 import numpy as np
 
-from idunno.base.errors import InvalidArgument
-from idunno.models import model_toml
-from idunno.models.columns import listed
+from idunno.plugins.runtimes.interface import InvalidArgument, listed, model_toml
 from idunno.plugins.runtimes.tabular.columns import NUMBER, UNKNOWN, TrainedColumn, Use, categorical
+from idunno.plugins.runtimes.tabular.estimators import catboost_loss, class_of, has_only_raw_scores
 from idunno.plugins.runtimes.tabular.pairing import Pairing, features_of, value_of
-from idunno.runtimes.common.tables import catboost_loss, class_of, has_only_raw_scores
-from idunno.runtimes.trees.lightgbm import link_of
+from idunno.plugins.runtimes.trees.lightgbm import link_of
 
 _XGBOOST_INTEGERS: Final = dict(enumerate(("i1", "u1", "i2", "u2", "i4", "u4", "i8", "u8"), start=9))
 """By XGBoost's number for the type of an array. It rejects categories of another integer type."""

@@ -15,9 +15,15 @@ from unicodedata import normalize
 
 import numpy as np
 
-from idunno.inputs.common.cells import BOOLEANS, keeps_strings, map_distinct, number
-from idunno.models.columns import MISSING_MARKERS, listed, new_categories
-from idunno.models.kinds.interface import RowsRejected
+from idunno.plugins.runtimes.interface import RowsRejected, listed
+from idunno.plugins.runtimes.interface.arrays import (
+    BOOLEANS,
+    MISSING_MARKERS,
+    keeps_strings,
+    map_distinct,
+    new_categories,
+    number,
+)
 from idunno.plugins.runtimes.tabular.columns import EXACT_MAX, Name, TrainedColumn, Use, is_missing
 
 _FEW_CELLS: Final = 256

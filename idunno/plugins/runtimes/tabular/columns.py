@@ -9,7 +9,7 @@ from typing import Any, Final, TypeAlias
 
 import numpy as np
 
-from idunno.models.kinds.interface import RowsRejected
+from idunno.plugins.runtimes.interface import RowsRejected
 
 Name: TypeAlias = str | int
 """A column's name, or its position if the model has no names."""

@@ -15,11 +15,11 @@ from typing import Any, Final, TypeAlias
 
 import numpy as np
 
+from idunno.plugins.runtimes.interface.loading import Contributions, Explainer
 from idunno.plugins.runtimes.tabular.boosters import Booster, CatBoost, LightGBM, XGBoost, best_rounds
 from idunno.plugins.runtimes.tabular.columns import Offset
+from idunno.plugins.runtimes.tabular.estimators import class_of, labels_of
 from idunno.plugins.runtimes.tabular.walk import Walk, split_last
-from idunno.runner.interface.contributions import Contributions, Explainer
-from idunno.runtimes.common.tables import class_of, labels_of
 
 TOLERANCE: Final = 1e-3
 """Relative to the sum of the magnitudes. XGBoost adds thousands of trees in float32."""

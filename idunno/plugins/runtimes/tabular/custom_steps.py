@@ -8,9 +8,9 @@ from typing import Any, Final
 
 import numpy as np
 
-from idunno.inputs.common.cells import number
+from idunno.plugins.runtimes.interface.arrays import number
 from idunno.plugins.runtimes.tabular.columns import Name, TrainedColumn, is_missing
-from idunno.runtimes.common.tables import library_of
+from idunno.plugins.runtimes.tabular.estimators import library_of
 
 PROBED_ROWS: Final = 20
 

@@ -13,15 +13,11 @@ from typing import Any, Final
 
 import numpy as np
 
-from idunno.inputs.common.cells import number
-from idunno.inputs.common.column_matching import fold_name
-from idunno.inputs.common.rows import Origin
-from idunno.models.columns import listed, samples_of
-from idunno.models.kinds.interface import Predictor, RowsRejected
-from idunno.models.signature import TEXT, Column, TensorSpec, Training
+from idunno.plugins.runtimes.interface import TEXT, Column, Predictor, RowsRejected, TensorSpec, Training, listed
+from idunno.plugins.runtimes.interface.arrays import Origin, fold_name, number, samples_of
+from idunno.plugins.runtimes.interface.loading import BuiltInPredictor
 from idunno.plugins.runtimes.tabular.categories import Categories
 from idunno.plugins.runtimes.tabular.columns import categorical, is_missing
-from idunno.runner.adapters.built_in import BuiltInPredictor
 
 HEAD_ROWS: Final = 16
 COLUMNS_MAX: Final = 2_000

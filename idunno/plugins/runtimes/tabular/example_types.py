@@ -12,14 +12,12 @@ from typing import Any
 
 import numpy as np
 
-from idunno.models.kinds.interface import Predictor
-from idunno.models.objects import DATE, ExampleColumn, SavedObject
-from idunno.models.signature import DATETIME, JSON, Column, TensorSpec
+from idunno.plugins.runtimes.interface import DATETIME, JSON, Column, Predictor, TensorSpec, objects
 from idunno.plugins.runtimes.tabular.columns import Use
 from idunno.plugins.runtimes.tabular.walk import Walk
 
 
-def is_opaque(walk: Walk, saved: SavedObject) -> bool:
+def is_opaque(walk: Walk, saved: objects.SavedObject) -> bool:
     """Whether the walk has not found all that the model needs of its rows."""
     dates = {column.name for column in saved.columns if column.type == DATETIME}
     if walk.width is None or saved.container == "scipy":
@@ -28,7 +26,7 @@ def is_opaque(walk: Walk, saved: SavedObject) -> bool:
     return any(column.use & opaque or (name in dates and column.use) for name, column in walk.columns.items())
 
 
-def like_example(saved: SavedObject, call: Callable[..., Any]) -> Predictor:
+def like_example(saved: objects.SavedObject, call: Callable[..., Any]) -> Predictor:
     """`call` takes what the example was."""
     predict = partial(_call_converted, call, saved)
     if saved.form == "array":
@@ -41,11 +39,11 @@ def like_example(saved: SavedObject, call: Callable[..., Any]) -> Predictor:
     return Predictor(predict, "frame", [TensorSpec("table", JSON, (None,), 0, "columns", names)], schema=schema)
 
 
-def _call_converted(call: Callable[..., Any], saved: SavedObject, batch: Any, /, **params: Any) -> Any:
+def _call_converted(call: Callable[..., Any], saved: objects.SavedObject, batch: Any, /, **params: Any) -> Any:
     return call(_table(batch, saved) if saved.form == "frame" else _sequence(batch, saved), **params)
 
 
-def _sequence(batch: Any, saved: SavedObject) -> Any:
+def _sequence(batch: Any, saved: objects.SavedObject) -> Any:
     if saved.form == "array":
         batch = _numbers(np.asarray(batch).reshape(-1, *saved.shape), saved.dtype)
     if saved.container == "pandas":
@@ -63,7 +61,7 @@ def _sequence(batch: Any, saved: SavedObject) -> Any:
     return batch.tolist() if saved.form == "array" else batch
 
 
-def _table(frame: Any, saved: SavedObject) -> Any:
+def _table(frame: Any, saved: objects.SavedObject) -> Any:
     if frame.shape[1] != len(saved.columns):
         raise ValueError(f"the rows have {frame.shape[1]} columns, but the model takes {len(saved.columns)}")
     frame = frame.set_axis([column.name for column in saved.columns], axis=1)
@@ -78,13 +76,13 @@ def _table(frame: Any, saved: SavedObject) -> Any:
     return frame
 
 
-def _pandas(cells: Any, column: ExampleColumn) -> Any:
+def _pandas(cells: Any, column: objects.ExampleColumn) -> Any:
     import pandas
 
     if column.levels:
         codes = pandas.Index(column.levels).get_indexer(cells.astype(object))
         return pandas.Categorical.from_codes(codes, list(column.levels), ordered=column.ordered)
-    if column.dtype == DATE:
+    if column.dtype == objects.DATE:
         return pandas.to_datetime(cells).dt.date
     dtype = pandas.api.types.pandas_dtype(column.dtype)
     if column.type == DATETIME:
@@ -102,7 +100,7 @@ def _numbers(array: Any, dtype: str) -> Any:
     return converted if converted.dtype.kind == "f" or np.array_equal(converted, array) else array
 
 
-def _polars(frame: Any, columns: Sequence[ExampleColumn]) -> Any:
+def _polars(frame: Any, columns: Sequence[objects.ExampleColumn]) -> Any:
     import polars
 
     casts = {}

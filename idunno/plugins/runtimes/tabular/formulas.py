@@ -8,8 +8,8 @@ from typing import Any, Final
 
 import numpy as np
 
-from idunno.models.columns import samples_of
-from idunno.models.signature import JSON, TensorSpec
+from idunno.plugins.runtimes.interface import JSON, TensorSpec
+from idunno.plugins.runtimes.interface.arrays import samples_of
 from idunno.plugins.runtimes.tabular.columns import UNKNOWN, Name, TrainedColumn, categorical
 from idunno.plugins.runtimes.tabular.predictor import TablePredictor
 from idunno.plugins.runtimes.tabular.restore import Restorer

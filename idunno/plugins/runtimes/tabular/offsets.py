@@ -10,9 +10,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any
 
-from idunno.base.errors import InvalidArgument
-from idunno.models import model_toml
-from idunno.models.parts import Parts
+from idunno.plugins.runtimes.interface import InvalidArgument, Parts, model_toml
 from idunno.plugins.runtimes.tabular.boosters import LightGBM, as_in_lightgbm
 from idunno.plugins.runtimes.tabular.columns import NUMBER, Offset
 from idunno.plugins.runtimes.tabular.walk import Walk, split_last

@@ -16,7 +16,7 @@ from functools import cache
 from itertools import accumulate
 from typing import Any, NamedTuple
 
-from idunno.inputs.common.cells import number
+from idunno.plugins.runtimes.interface.arrays import number
 from idunno.plugins.runtimes.tabular.categories import is_among
 from idunno.plugins.runtimes.tabular.columns import is_missing, were_float32
 

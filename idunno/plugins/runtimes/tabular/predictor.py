@@ -10,26 +10,33 @@ from typing import Any
 import numpy as np
 from msgspec import structs
 
-from idunno.base.errors import InvalidArgument, ModelFailed
-from idunno.models import model_toml, objects
-from idunno.models.columns import samples_of
-from idunno.models.kinds.interface import Predictor, Setup
-from idunno.models.results import are_few
-from idunno.models.signature import DATETIME, JSON, TEXT, Column, TensorSpec
+from idunno.plugins.runtimes.interface import (
+    DATETIME,
+    JSON,
+    TEXT,
+    Column,
+    InvalidArgument,
+    ModelFailed,
+    Predictor,
+    Setup,
+    TensorSpec,
+    model_toml,
+    objects,
+)
+from idunno.plugins.runtimes.interface.arrays import samples_of
+from idunno.plugins.runtimes.interface.loading import BuiltInPredictor, Explainer, extended, public_fields
 from idunno.plugins.runtimes.tabular.boosters import Booster, LightGBM, XGBoost
 from idunno.plugins.runtimes.tabular.categories import bare
 from idunno.plugins.runtimes.tabular.columns import UNKNOWN, Name, Offset, TrainedColumn, Use
 from idunno.plugins.runtimes.tabular.contributions import explainer_of
 from idunno.plugins.runtimes.tabular.dicts import of_dicts
+from idunno.plugins.runtimes.tabular.estimators import class_of, labels_of
 from idunno.plugins.runtimes.tabular.example_types import is_opaque, like_example
 from idunno.plugins.runtimes.tabular.offsets import add_offset
 from idunno.plugins.runtimes.tabular.restore import Restorer
+from idunno.plugins.runtimes.tabular.row_wise import is_library, why_independent
 from idunno.plugins.runtimes.tabular.walk import Walk, first_steps, steps_of
 from idunno.plugins.runtimes.tabular.warnings import refuse_sparse, warnings_of
-from idunno.runner.adapters.built_in import BuiltInPredictor, extended, public_fields
-from idunno.runner.interface.contributions import Explainer
-from idunno.runtimes.common.row_wise import is_library, why_independent
-from idunno.runtimes.common.tables import class_of, labels_of
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -139,7 +146,7 @@ def with_findings(
 def with_classes(predictor: Predictor, model: Any, methods: Mapping[str, str]) -> Predictor:
     """So that an ensemble can tell a class from a number. `methods`: as from `methods_of`."""
     classes = labels_of(model) if methods.get("") in ("predict", "predict_proba") else []
-    return replace(extended(predictor), classes=classes if are_few(classes) else ())
+    return replace(extended(predictor), classes=classes)
 
 
 def _predictor(model: Any, walk: Walk, call: Callable[..., Any]) -> Predictor:

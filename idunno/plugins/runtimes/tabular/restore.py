@@ -7,19 +7,15 @@ from typing import Any, Final
 
 import numpy as np
 
-from idunno.inputs.common.rows import Origin
-from idunno.inputs.tables.frames import Frame
-from idunno.models.kinds.interface import RowsRejected
-from idunno.models.model_toml import TYPES
-from idunno.models.results import type_name
-from idunno.models.signature import TEXT, TensorSpec, Training
+from idunno.plugins.runtimes.interface import TEXT, RowsRejected, TensorSpec, Training, model_toml, type_name
+from idunno.plugins.runtimes.interface.arrays import Origin
+from idunno.plugins.runtimes.interface.loading import Frame, by_column
 from idunno.plugins.runtimes.tabular.categories import Categories
 from idunno.plugins.runtimes.tabular.columns import Name, TrainedColumn, Use, is_missing
-from idunno.runner.adapters.batches import by_column
 
 _NARROW: Final = frozenset(("float16", "float32"))
 """Without one of these, the libraries compute in float64 whatever the other types are."""
-_NUMBERS: Final = frozenset(TYPES) - {TEXT}
+_NUMBERS: Final = frozenset(model_toml.TYPES) - {TEXT}
 
 
 class Restorer:

@@ -13,7 +13,7 @@ from typing import Any, Final, TypeAlias
 
 import numpy as np
 
-from idunno.models.objects import SavedObject
+from idunno.plugins.runtimes.interface import objects
 from idunno.plugins.runtimes.tabular import custom_steps
 from idunno.plugins.runtimes.tabular.boosters import Booster, as_in_lightgbm, booster_of, predicting_library
 from idunno.plugins.runtimes.tabular.columns import (
@@ -27,7 +27,7 @@ from idunno.plugins.runtimes.tabular.columns import (
     is_missing,
 )
 from idunno.plugins.runtimes.tabular.dicts import categories_by_key
-from idunno.runtimes.common.tables import class_of, is_element_wise, library_of
+from idunno.plugins.runtimes.tabular.estimators import class_of, is_element_wise, library_of
 
 Columns: TypeAlias = Sequence[Name | None]
 """For each column that a step gets, the input column that it is. None: an earlier step made it."""
@@ -63,7 +63,7 @@ class Walk:
         self.had_frames = False
         """Whether a step returned a DataFrame in training without being set to."""
         self.has_sparse = False
-        self.saved: SavedObject | None = None
+        self.saved: objects.SavedObject | None = None
         """Of a model that was deployed as an object, with an example."""
         self.offset: Offset | None = None
         self.applies_missing = False

@@ -12,12 +12,10 @@ from typing import Any, Final
 
 import numpy as np
 
-from idunno.base.errors import ModelFailed
-from idunno.models.kinds.usage import EXPECT
-from idunno.models.parts import Parts
+from idunno.plugins.runtimes.interface import EXPECT, ModelFailed, Parts
 from idunno.plugins.runtimes.tabular.boosters import XGBoost
+from idunno.plugins.runtimes.tabular.estimators import has_only_raw_scores
 from idunno.plugins.runtimes.tabular.walk import Walk, split_last, steps_of
-from idunno.runtimes.common.tables import has_only_raw_scores
 
 _WHERE: Final = "the .toml file beside the saved model (`idunno docs table-models`)"
 ROUNDS_READ: Final = 30

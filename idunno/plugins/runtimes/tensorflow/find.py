@@ -7,16 +7,24 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from idunno.base.errors import InvalidArgument
-from idunno.models import model_toml
-from idunno.models.kinds.contents import first, is_misnamed, members, pieces, true_suffix
-from idunno.models.kinds.files import REQUIREMENTS, files_in, found_file, model_file, only_of_format, toml_files
-from idunno.models.kinds.interface import Found, Kind
-from idunno.models.kinds.repositories import CONFIG
-from idunno.models.kinds.unknown import BY_CODE
-from idunno.models.requirements.lines import pinned, without_gpu
+from idunno.plugins.runtimes.common.files import first, members, only_of_format
+from idunno.plugins.runtimes.interface import CONFIG, Found, InvalidArgument, Kind, model_toml
+from idunno.plugins.runtimes.interface.finding import (
+    BY_CODE,
+    REQUIREMENTS,
+    files_in,
+    found_file,
+    is_misnamed,
+    model_file,
+    pieces,
+    pinned,
+    toml_files,
+    true_suffix,
+    without_gpu,
+)
+from idunno.plugins.runtimes.registry import FOLDER_MARKERS
 
-GRAPH: Final = "saved_model.pb"
+GRAPH: Final = FOLDER_MARKERS["tensorflow"]
 _HDF5_VERSION: Final = rb"\0{4}[\x05-\x10]\0{7}(\d\.\d+\.\d+)"
 """The value of the attribute keras_version: a string in HDF5's global heap, after its length."""
 _NUMPY: Final = "numpy<2.6"

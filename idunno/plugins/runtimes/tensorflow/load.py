@@ -7,11 +7,9 @@ from importlib import import_module
 from importlib.util import find_spec
 from typing import Any, Final
 
-from idunno.base.errors import ModelFailed
-from idunno.models.kinds.interface import Predictor, Setup
-from idunno.models.signature import TEXT, TensorSpec
+from idunno.plugins.runtimes.interface import TEXT, ModelFailed, Predictor, Setup, TensorSpec
+from idunno.plugins.runtimes.interface.loading import enter
 from idunno.plugins.runtimes.tensorflow.find import keras_version
-from idunno.runtimes.python.load import enter
 
 DEFAULT_SIGNATURE: Final = "serving_default"
 

@@ -8,11 +8,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from idunno.base.errors import InvalidArgument
-from idunno.models.kinds.contents import members
-from idunno.models.kinds.files import REQUIREMENTS, files_in, found_file, only_of_format, with_packages
-from idunno.models.kinds.interface import Found, Kind
-from idunno.models.requirements.lines import lines_of, merged
+from idunno.plugins.runtimes.common.files import members, only_of_format, with_packages
+from idunno.plugins.runtimes.interface import Found, InvalidArgument, Kind
+from idunno.plugins.runtimes.interface.finding import REQUIREMENTS, files_in, found_file, lines_of, merged
 from idunno.plugins.runtimes.pytorch.find import LARGE, TORCH_FOR_SCRIPTS
 
 MANIFEST: Final = "MAR-INF/MANIFEST.json"

@@ -25,9 +25,9 @@ from ts.context import RequestProcessor
 from ts.metrics.metric_cache_yaml_impl import MetricsCacheYamlImpl
 from ts.model_loader import TsModelLoader
 
-from idunno.models.kinds.interface import Predictor, Setup
+from idunno.plugins.runtimes.interface import Predictor, Setup
+from idunno.plugins.runtimes.interface.loading import enter
 from idunno.plugins.runtimes.torchserve.find import MANIFEST
-from idunno.runtimes.python.load import enter
 
 OWN_HANDLERS: Final = ("image_classifier", "image_segmenter", "object_detector")
 TYPES: Final[dict[type, str]] = {bytearray: "application/octet-stream", str: "text/plain"}

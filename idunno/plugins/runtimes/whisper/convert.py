@@ -14,8 +14,8 @@ import numpy as np
 from ctranslate2.specs import WhisperSpec
 from tokenizers import Tokenizer, decoders, models, pre_tokenizers
 
-from idunno.base.errors import InvalidArgument
 from idunno.plugins.runtimes.encoder.weights import Stored, tensors_in
+from idunno.plugins.runtimes.interface import InvalidArgument
 from idunno.plugins.runtimes.whisper.find import TOKENIZER, TOKENIZER_PARTS
 
 _KEPT_TYPES: Final = {"F32": "<f4", "F16": "<f2"}

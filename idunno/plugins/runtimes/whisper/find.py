@@ -4,10 +4,17 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
-from idunno.base.errors import InvalidArgument
-from idunno.models.kinds.interface import Kind
-from idunno.models.kinds.repositories import Choices, Conversion, Repository, Selection, config_of
-from idunno.models.signature import SPEECH
+from idunno.plugins.runtimes.interface import (
+    SPEECH,
+    Choices,
+    Conversion,
+    InvalidArgument,
+    Kind,
+    Repository,
+    Selection,
+    config_of,
+)
+from idunno.plugins.runtimes.registry import CONVERSION_PREFIX
 
 REQUIREMENTS: Final = (
     "faster-whisper>=1.2.1,<1.3",  # load.py calls the steps below `transcribe`, which a minor release may change
@@ -83,7 +90,7 @@ def _to_convert(repository: Repository, config: dict[str, Any], settings: dict[s
         )
     files = ["config.json", *(one for one in ["generation_config.json"] if one in sizes), *weights, *tokenizer]
     why = "converting it to CTranslate2's format"
-    conversion = Conversion("idunno.plugins.runtimes.whisper.convert:convert", REQUIREMENTS, files, why)
+    conversion = Conversion(f"{CONVERSION_PREFIX}whisper.convert:convert", REQUIREMENTS, files, why)
     return Selection(files, settings, REQUIREMENTS, conversion=conversion)
 
 

@@ -10,12 +10,21 @@ from typing import Annotated, Any, Final, Literal
 
 import msgspec
 
-from idunno.base.errors import Exhausted
-from idunno.models import request_fields
-from idunno.models.columns import listed
-from idunno.models.kinds.interface import Predictor
-from idunno.models.openai import TRANSCRIPTIONS, WAIT, ApiError, Call, Reply, Steps, Wait
-from idunno.models.signature import SPEECH, Parameter
+from idunno.plugins.runtimes.interface import (
+    SPEECH,
+    TRANSCRIPTIONS,
+    WAIT,
+    ApiError,
+    Call,
+    Exhausted,
+    Parameter,
+    Predictor,
+    Reply,
+    Steps,
+    Wait,
+    listed,
+)
+from idunno.plugins.runtimes.interface.loading import request_fields
 from idunno.plugins.runtimes.whisper.transcript import Transcript
 from idunno.plugins.runtimes.whisper.windows import Engine, Transcription, Wanted
 

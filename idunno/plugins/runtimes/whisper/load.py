@@ -14,8 +14,7 @@ from faster_whisper.feature_extractor import FeatureExtractor
 from faster_whisper.tokenizer import Tokenizer
 from faster_whisper.vad import VadOptions, get_speech_timestamps
 
-from idunno.base.errors import ModelFailed
-from idunno.models.kinds.interface import Predictor, Setup
+from idunno.plugins.runtimes.interface import ModelFailed, Predictor, Setup
 from idunno.plugins.runtimes.whisper.audio import RATE, Samples
 from idunno.plugins.runtimes.whisper.find import TOKENIZER
 from idunno.plugins.runtimes.whisper.handlers import predictor

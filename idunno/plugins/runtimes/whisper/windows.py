@@ -14,8 +14,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import Final, NamedTuple, Protocol
 
-from idunno.base.errors import Cancelled
-from idunno.models.columns import listed
+from idunno.plugins.runtimes.interface import Cancelled, listed
 from idunno.plugins.runtimes.whisper.audio import RATE, Recording, Samples
 from idunno.plugins.runtimes.whisper.transcript import Segment, Transcript, Word
 from idunno.plugins.runtimes.whisper.voices import Span, Voice, before_pause, hides_last, trimmed, without_text

@@ -7,7 +7,7 @@ LIBRARIES = ("torch", "ts", "ts.context", "ts.metrics.metric_cache_yaml_impl", "
 
 
 def test_a_body_does_not_decide_in_which_form_its_neighbours_come() -> None:
-    importlib.import_module("idunno.runtimes.python.load")  # what it loads must outlive the patch
+    importlib.import_module("idunno.plugins.runtimes.interface.loading")  # what it loads must outlive the patch
     with patch.dict(sys.modules, dict.fromkeys(LIBRARIES, MagicMock())):
         loader = importlib.import_module("idunno.plugins.runtimes.torchserve.load")
 

@@ -6,8 +6,8 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from idunno.inputs.common.values import RowError
 from idunno.plugins.runtimes.encoder import answers
+from idunno.plugins.runtimes.encoder.answers import Unanswerable
 from tests.support import encoders
 from tests.support.python_models import serve  # noqa: F401
 
@@ -63,9 +63,9 @@ def test_windows_overlap_and_end_with_the_context():
     assert answers.windows(5, 5, 9) == [slice(0, 5)]
     assert answers.windows(8, 5, 2) == [slice(0, 5), slice(3, 8)]
     assert answers.windows(9, 5, 2) == [slice(0, 5), slice(3, 8), slice(6, 9)]
-    with pytest.raises(RowError, match="shorten the question"):
+    with pytest.raises(Unanswerable, match="shorten the question"):
         answers.windows(6, 5, 5)
-    with pytest.raises(RowError, match="more than 4,096 windows"):
+    with pytest.raises(Unanswerable, match="more than 4,096 windows"):
         answers.windows(5_000, 5, 4)
 
 

@@ -14,10 +14,9 @@ import numpy as np
 import pandas as pd
 from scipy import sparse
 
-from idunno.plugins.runtimes.compiled import race
+from idunno.plugins.runtimes.compiled import hooks, race
 from idunno.plugins.runtimes.in_place import records
 from idunno.plugins.runtimes.in_place.accelerator import Accelerator
-from idunno.runner.patching import hooks
 
 _thread = threading.local()
 _VOLATILE = re.compile(r"0x[0-9a-f]+|\[\d\d:\d\d:\d\d\]|(Stack trace|Traceback).*", re.DOTALL)

@@ -9,12 +9,11 @@ import numpy as np
 import pytest
 from msgspec import structs
 
-from idunno.plugins.runtimes.compiled import guard, race
+from idunno.plugins.runtimes.compiled import guard, hooks, race
 from idunno.plugins.runtimes.in_place import accelerator, records
 from idunno.plugins.runtimes.in_place.accelerator import RELOADED, SLOWER, Accelerator
 from idunno.plugins.runtimes.in_place.records import CALLS_MIN
 from idunno.runner.load import load_model
-from idunno.runner.patching import hooks
 from tests.support.python_models import serve  # noqa: F401
 from tests.support.samples.compiled_models import NUMBERS, WORDS, deploy, make, training  # noqa: F401
 from tests.unit.plugins.runtimes.in_place.observations import accelerated, described, observed

@@ -3,10 +3,10 @@
 import numpy as np
 import pytest
 
+from idunno.plugins.runtimes.compiled import hooks
 from idunno.plugins.runtimes.compiled.model import Compiler
 from idunno.plugins.runtimes.in_place import ahead
 from idunno.plugins.runtimes.in_place.accelerator import Accelerator
-from idunno.runner.patching import hooks
 from tests.support.samples.compiled_models import make
 
 ROWS = np.random.default_rng(0).normal(size=(60, 3))

@@ -11,8 +11,8 @@ import pytest
 from idunno.plugins.runtimes.tabular.boosters import CatBoost
 from idunno.plugins.runtimes.tabular.categories import Categories
 from idunno.plugins.runtimes.tabular.columns import categorical
+from idunno.plugins.runtimes.tabular.estimators import predict_of
 from idunno.runner.jobs import threads
-from idunno.runtimes.common.tables import predict_of
 from tests.support.python_models import serve  # noqa: F401
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore")]

@@ -26,9 +26,9 @@ from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import FunctionTransformer, OneHotEncoder, StandardScaler
 from sklearn.svm import SVC
 
+from idunno.plugins.runtimes.tabular import row_wise
 from idunno.plugins.runtimes.tabular.formulas import of_formula
 from idunno.runner.batching.batched_model import BatchedModel
-from idunno.runtimes.common import row_wise
 from tests.support.python_models import Process, serve  # noqa: F401
 
 RNG = np.random.default_rng(0)

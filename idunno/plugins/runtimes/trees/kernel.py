@@ -10,9 +10,9 @@ from typing import Any, Final
 
 import numpy as np
 
-from idunno.inputs.common.rows import Array
-from idunno.runtimes.trees import library
-from idunno.runtimes.trees.layout import Layout
+from idunno.plugins.runtimes.interface.arrays import Array
+from idunno.plugins.runtimes.interface.compiling import library
+from idunno.plugins.runtimes.trees.layout import Layout
 
 VARIANT: Final = "IDUNNO_KERNEL"
 """The environment variable that asks for narrower vectors than the CPU's widest."""

@@ -11,10 +11,11 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from idunno.runtimes.trees import build, kernel
-from idunno.runtimes.trees.layout import lay_out
+from idunno.plugins.runtimes.trees import kernel
+from idunno.plugins.runtimes.trees.layout import lay_out
+from idunno.runtimes.trees import build
 from tests.support.seeds import seeds
-from tests.unit.runtimes.trees.generated import assert_same_bits, case, expected_scores
+from tests.unit.plugins.runtimes.trees.generated import assert_same_bits, case, expected_scores
 
 pytestmark = pytest.mark.slow
 HERE = Path(__file__).parent

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from idunno.base.errors import ModelFailed
+from idunno.plugins.runtimes.interface import ModelFailed
 
 CLASSIFIER: Final = {"label": "predict", "probabilities": "predict_proba"}
 """A classifier's default outputs, with their methods."""

@@ -7,8 +7,8 @@ from collections.abc import Mapping
 import msgspec
 import numpy as np
 
-from idunno.inputs.common.rows import Array
-from idunno.runtimes.trees.ensemble import Ensemble, Tree, UnusableTrees, reading
+from idunno.plugins.runtimes.interface.arrays import Array
+from idunno.plugins.runtimes.trees.ensemble import Ensemble, Tree, UnusableTrees, reading
 
 
 class _Feature(msgspec.Struct):

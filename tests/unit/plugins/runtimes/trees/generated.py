@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import numpy as np
 
-from idunno.runtimes.trees.ensemble import Ensemble, Tree, edges_of
-from idunno.runtimes.trees.kernel import Kernel, variants
+from idunno.plugins.runtimes.trees.ensemble import Ensemble, Tree, edges_of
+from idunno.plugins.runtimes.trees.kernel import Kernel, variants
 
 ODD = np.array([np.nan, -np.nan, np.inf, -np.inf, 0.0, -0.0, 5e-324, -5e-324, 1e-45, 3.5e38, -1e308, 2.0**31, -0.5])
 

@@ -13,8 +13,8 @@ from typing import Final
 
 import numpy as np
 
-from idunno.inputs.common.rows import Array
-from idunno.runtimes.trees.ensemble import Ensemble, Tree, UnusableTrees
+from idunno.plugins.runtimes.interface.arrays import Array
+from idunno.plugins.runtimes.trees.ensemble import Ensemble, Tree, UnusableTrees
 
 NODE: Final = np.dtype([("threshold", "u8"), ("input", "u4"), ("is_set", "u4"), ("child", "i4", 2)])
 """A split, for the walk. `threshold` is a key, or the number of a set. `input` is twice the column,

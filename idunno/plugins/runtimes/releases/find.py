@@ -6,11 +6,10 @@ import re
 from pathlib import Path
 from typing import Final
 
-from idunno.base.errors import InvalidArgument
-from idunno.models.kinds.contents import first, head, is_pickle, members, pieces, tail
-from idunno.models.kinds.releases import Release, numbers_of
-from idunno.models.requirements import CONSTRAINT
 from idunno.plugins.runtimes.boosters.find import XGBOOST_RECENT, pickle_requirements, xgboost_version
+from idunno.plugins.runtimes.common.files import first, members, tail
+from idunno.plugins.runtimes.interface import CONSTRAINT, InvalidArgument
+from idunno.plugins.runtimes.interface.finding import Release, head, is_pickle, numbers_of, pieces
 from idunno.plugins.runtimes.pytorch.find import PROGRAM, torch_version
 from idunno.plugins.runtimes.sklearn.find import NUMPY_2_SINCE, catboost_version, saved_versions, versions_in
 from idunno.plugins.runtimes.tensorflow.find import keras_version

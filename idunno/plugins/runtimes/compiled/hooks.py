@@ -8,8 +8,7 @@ from functools import wraps
 from types import FunctionType, ModuleType
 from typing import Any, Final, Protocol, TypeAlias
 
-from idunno.runner.patching.checking import check
-from idunno.sandbox.child.after_import import after_import
+from idunno.plugins.runtimes.interface.compiling import after_import, checking
 
 Method: TypeAlias = Callable[..., Any]
 METHODS: Final = ("predict", "predict_proba", "decision_function", "score_samples", "inplace_predict", "transform")
@@ -48,7 +47,7 @@ def install() -> None:
 
 def bypassed() -> AbstractContextManager[object]:
     """Within it, this thread's calls go to the library, for a comparison."""
-    return nullcontext() if accelerator is None else check()
+    return nullcontext() if accelerator is None else checking.check()
 
 
 def unaccelerated(function: Method, *arguments: Any) -> Any:

@@ -6,8 +6,8 @@ from typing import Final
 
 import numpy as np
 
-from idunno.inputs.common.rows import Array
-from idunno.runtimes.trees.layout import Layout, keys_of
+from idunno.plugins.runtimes.interface.arrays import Array
+from idunno.plugins.runtimes.trees.layout import Layout, keys_of
 
 BLOCK_LEAVES: Final = 1 << 14
 """Rows times trees in one walk, so that its arrays stay in the CPU's cache."""

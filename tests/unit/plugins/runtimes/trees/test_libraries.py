@@ -16,9 +16,9 @@ import pytest
 from idunno.models.signature import TensorSpec
 from idunno.plugins.runtimes.compiled.inputs import Inputs, Layout
 from idunno.plugins.runtimes.compiled.model import CompiledModel, steps_to_compile
-from idunno.runtimes.trees import kernel
+from idunno.plugins.runtimes.trees import kernel
 from tests.support.seeds import seeds
-from tests.unit.runtimes.trees.generated import around, assert_same_bits
+from tests.unit.plugins.runtimes.trees.generated import around, assert_same_bits
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 WIDTH = 5

@@ -11,8 +11,8 @@ from typing import Any, Final
 
 import numpy as np
 
-from idunno.models.kinds.interface import ROW_WISE
-from idunno.runtimes.common.tables import class_of, is_element_wise, library_of
+from idunno.plugins.runtimes.interface import ROW_WISE
+from idunno.plugins.runtimes.tabular.estimators import class_of, is_element_wise, library_of
 
 _CLASSES: Final = {
     "xgboost": "Booster XGBClassifier XGBRanker XGBRegressor XGBRFClassifier XGBRFRegressor",

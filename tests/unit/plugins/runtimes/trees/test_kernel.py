@@ -9,12 +9,19 @@ from functools import partial
 import numpy as np
 import pytest
 
-from idunno.runtimes.trees import fallback, kernel
-from idunno.runtimes.trees.ensemble import Ensemble
-from idunno.runtimes.trees.kernel import Kernel, variants
-from idunno.runtimes.trees.layout import lay_out
+from idunno.plugins.runtimes.trees import fallback, kernel
+from idunno.plugins.runtimes.trees.ensemble import Ensemble
+from idunno.plugins.runtimes.trees.kernel import Kernel, variants
+from idunno.plugins.runtimes.trees.layout import lay_out
 from tests.support.seeds import seeds
-from tests.unit.runtimes.trees.generated import assert_same_bits, case, expected_scores, grown, kernels, symmetric
+from tests.unit.plugins.runtimes.trees.generated import (
+    assert_same_bits,
+    case,
+    expected_scores,
+    grown,
+    kernels,
+    symmetric,
+)
 
 
 @pytest.mark.parametrize("seed", seeds(320))

@@ -7,8 +7,8 @@ from typing import Final
 
 import numpy as np
 
-from idunno.inputs.common.rows import Array
-from idunno.runtimes.trees.ensemble import Ensemble, Tree, UnusableTrees, below, edges_of, members_of, reading
+from idunno.plugins.runtimes.interface.arrays import Array
+from idunno.plugins.runtimes.trees.ensemble import Ensemble, Tree, UnusableTrees, below, edges_of, members_of, reading
 
 _ZERO: Final = float(np.float32(1e-35))
 """LightGBM takes values up to this size for zero: in dense rows, and where zero means missing."""

@@ -7,8 +7,8 @@ from dataclasses import replace
 import msgspec
 import numpy as np
 
-from idunno.inputs.common.rows import Array
-from idunno.runtimes.trees.ensemble import Tree, UnusableTrees, below, edges_of, reading
+from idunno.plugins.runtimes.interface.arrays import Array
+from idunno.plugins.runtimes.trees.ensemble import Tree, UnusableTrees, below, edges_of, reading
 
 
 class _TreeShape(msgspec.Struct):

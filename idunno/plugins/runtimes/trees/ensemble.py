@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from idunno.inputs.common.rows import Array
+from idunno.plugins.runtimes.interface.arrays import Array
 
 
 class UnusableTrees(Exception):

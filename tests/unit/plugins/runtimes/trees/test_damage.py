@@ -11,11 +11,18 @@ from dataclasses import fields, replace
 import numpy as np
 import pytest
 
-from idunno.runtimes.trees import catboost, lightgbm, xgboost
-from idunno.runtimes.trees.ensemble import Ensemble, UnusableTrees
-from idunno.runtimes.trees.layout import lay_out
+from idunno.plugins.runtimes.trees import catboost, lightgbm, xgboost
+from idunno.plugins.runtimes.trees.ensemble import Ensemble, UnusableTrees
+from idunno.plugins.runtimes.trees.layout import lay_out
 from tests.support.seeds import seeds
-from tests.unit.runtimes.trees.generated import ODD, assert_same_bits, expected_scores, grown, kernels, symmetric
+from tests.unit.plugins.runtimes.trees.generated import (
+    ODD,
+    assert_same_bits,
+    expected_scores,
+    grown,
+    kernels,
+    symmetric,
+)
 
 ROUNDS = len(seeds(2000))
 NUMBERS = [0, 1, 2, 3, 5, 9, -1, -2, -7, 255, 256, 65_536, 2**31 - 1, 2**31, 2**32, -(2**31), 2**63, 10**30, 0.5, 1e308]
