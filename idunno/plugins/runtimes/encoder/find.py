@@ -256,8 +256,7 @@ def _with_weights(
     if quantize and settings.bert is None:
         raise InvalidArgument(f"int8 is for the safetensors of {', '.join(transformer.BERTS)}: omit --quantize")
     files += [layer.weights for layer in settings.embedding.layers if layer.weights]
-    since = 7 if settings.task == ANSWERS else 0
-    return Selection(files, msgspec.to_builtins(settings), REQUIREMENTS, notes, conversion, since)
+    return Selection(files, msgspec.to_builtins(settings), REQUIREMENTS, notes, conversion)
 
 
 KIND: Final = Kind("encoder", lambda path, api: None, "idunno.plugins.runtimes.encoder.load:load", select=select)
