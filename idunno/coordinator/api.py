@@ -524,7 +524,7 @@ class Revocation(msgspec.Struct, AsDataclass, frozen=True):
 
     name: str
     changed: bool  # False: it was revoked already
-    owns: Owned | None  # None: the node is too old to tell
+    owns: Owned
     keeps: list[str] = []  # the versions of others' models that serve on with this user's secrets
     ends: list[str] = []  # the versions that stop serving, each with the reason
 

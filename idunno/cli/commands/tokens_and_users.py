@@ -244,7 +244,7 @@ def users_revoke(name: str, yes: bool) -> None:
     if done.keeps:
         note(f"these serve on, with secrets that {name} may know: {', '.join(done.keeps)}")
     note(f"the name stays taken, and owns {owned_in_words(done.owns)}")
-    if done.owns and (done.owns.models or done.owns.applications or done.owns.schedules or done.owns.files):
+    if done.owns.models or done.owns.applications or done.owns.schedules or done.owns.files:
         note(f"`idunno owner transfer --all-of {name} --to USER` hands that over")
 
 

@@ -395,9 +395,7 @@ class Operations(Base):
         return Matches(**msgspec.structs.asdict(response), matches=matches if heard is None else [])
 
 
-def owned_in_words(owned: Owned | None) -> str:
-    if owned is None:
-        return "the name's models, applications, files and jobs"
+def owned_in_words(owned: Owned) -> str:
     names = (("model", owned.models), ("application", owned.applications), ("schedule", owned.schedules))
     parts = [f"the {kind}{'s' * (len(some) > 1)} {some_of(some)}" for kind, some in names if some]
     counts = (("file", owned.files), ("job", owned.jobs))

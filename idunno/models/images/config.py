@@ -15,9 +15,8 @@ IMAGE_BYTES_MAX: Final = 64 * 10**9
 response."""
 LAYER_BYTES_MAX: Final = 32 * 2**30
 """A layer is one file of the store."""
-LARGE_IMAGE_BYTES: Final = 32 * 10**9
 LARGE_IMAGES_SINCE: Final = 10
-"""The state machine version from which every node takes a larger one."""
+"""The state machine version from which every node takes an image of more than 32 GB."""
 SLOW_BYTES_PER_S: Final = 2 * 10**6
 """An upload from a home or an office may be this slow."""
 LAYERS_MAX: Final = 128
