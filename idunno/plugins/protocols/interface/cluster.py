@@ -102,6 +102,6 @@ async def read_file(cluster: Cluster, file: FileVersion, take: Callable[[memoryv
 
 def onnx_input_shape(content: bytes) -> list[int]:
     """Of an .onnx file's first input; 0 is a dynamic length."""
-    from idunno.plugins.runtimes.onnx.files import first_shape
+    from idunno.plugins.runtimes import registry
 
-    return first_shape(memoryview(content))
+    return registry.onnx_input_shape(content)
