@@ -58,7 +58,7 @@ def some_of(names: Sequence[str], most: int = 6) -> str:
 
 def document_text(content: bytes, errors: str = "strict") -> str:
     """A text file as editors and shells save it: UTF-8, UTF-16 or UTF-32, with or without a byte
-    order mark. Every document that people write is decoded here. Raises UnicodeDecodeError."""
+    order mark. Every document that users write is decoded here. Raises UnicodeDecodeError."""
     import json  # most programs that import this module read no document
 
     return content.decode(json.detect_encoding(content), errors)

@@ -1,4 +1,4 @@
-# Every kind of document that people write gives the same result, however it was saved.
+# Every kind of document that users write gives the same result, however it was saved.
 from __future__ import annotations
 
 from pathlib import Path

@@ -46,7 +46,9 @@ def merge_csv(parts: Sequence[Part], file: IO[bytes], given: Sequence[str] = ())
     if names:
         file.write(header + _cells_after(added, separator) + b"\n")
     elif added:
-        raise InvalidArgument(f"{parts[0].path} has no header, but its folders name columns: give --names")
+        raise InvalidArgument(
+            f"{parts[0].path} has no header, but its folders name columns: give `--names` or `names=`"
+        )
     for part, _, _ in tops:
         with closing(_lines(part)) as lines:
             top = next(filter(bytes.strip, lines))
@@ -61,7 +63,9 @@ def _repeats(part: Part, top: Sequence[str], given: Sequence[str]) -> bool:
     """Whether a part's first record is the given header. Raises InvalidArgument for another one."""
     is_same = list(map(fold_name, top)) == list(map(fold_name, given))
     if len(top) > len(given) or (has_all_names(top, given) and not is_same):
-        raise InvalidArgument(f"{part.path} has other columns than --names: name all of them, in their order")
+        raise InvalidArgument(
+            f"{part.path} has other columns than `--names` or `names=`: name all of them, in their order"
+        )
     return is_same
 
 
@@ -76,7 +80,7 @@ def _header(tops: Sequence[tuple[Part, bytes, bytes]], separator: str) -> list[s
         if top != header:
             raise InvalidArgument(
                 f"{first.path} and {part.path} begin with different lines: write all parts with a header, and with the "
-                "same columns in the same order, or give --names if they have none"
+                "same columns in the same order, or give `--names` or `names=` if they have none"
             )
     if _cells(header + b"\n", separator) != names:  # its other lines would become rows
         raise InvalidArgument(f"a column's name in {first.path} has a line break: rename it, or write Parquet")

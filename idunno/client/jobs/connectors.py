@@ -71,12 +71,12 @@ class Source(_Remote):
             from idunno.client.buckets.inputs import open_input  # it imports NumPy
 
             return await open_input(self, any_files=any_files)
-        from idunno.client.jobs.query_columns import roles_for  # so does this
+        from idunno.client.jobs.query_columns import uses_for  # so does this
 
         if not self.query.strip():
             raise InvalidArgument(f"{self.name} is a database: select its rows with `--query 'SELECT ...'` or `query=`")
-        roles = roles_for(self.signature, self.options)
-        return await self.connector.database().read(self.url, self.query, roles, self.progress), "parquet"
+        uses = uses_for(self.signature, self.options)
+        return await self.connector.database().read(self.url, self.query, uses, self.progress), "parquet"
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,13 +10,13 @@ from idunno.models.options import NO_OPTIONS, Options
 from idunno.models.signature import Signature, declared_columns
 
 if TYPE_CHECKING:
-    from idunno.plugins.connectors.registry import Roles
+    from idunno.plugins.connectors.registry import ColumnUses
 
 
-def roles_for(signature: Signature | None, given: Options | None) -> Roles:
+def uses_for(signature: Signature | None, given: Options | None) -> ColumnUses:
     options = given or NO_OPTIONS
 
-    def roles(names: list[str]) -> tuple[set[str], set[str]]:
+    def uses(names: list[str]) -> tuple[set[str], set[str]]:
         kept, hidden = ({names[find_column(names, name)] for name in some} for some in (options.keep, options.drop))
         if options.column or signature is None or not may_read(signature, kept):
             hidden |= kept
@@ -24,7 +24,7 @@ def roles_for(signature: Signature | None, given: Options | None) -> Roles:
         inputs = {name for name in names if name not in hidden or bare_name(name) in named}
         return inputs, set(names) if options.keep_all else kept
 
-    return roles
+    return uses
 
 
 def _names_in(signature: Signature | None) -> Iterator[str]:

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from idunno.base.errors import InvalidArgument
 
-if TYPE_CHECKING:  # the core names the contracts by these
+if TYPE_CHECKING:  # the core names the roles by these
     from idunno.plugins.connectors.interface.brokers import Broker as Broker
     from idunno.plugins.connectors.interface.brokers import Consumer as Consumer
     from idunno.plugins.connectors.interface.brokers import Producer as Producer
+    from idunno.plugins.connectors.interface.databases import ColumnUses as ColumnUses
     from idunno.plugins.connectors.interface.databases import Database
-    from idunno.plugins.connectors.interface.databases import Roles as Roles
     from idunno.plugins.connectors.interface.stores import Backups, Locations, Store
     from idunno.plugins.connectors.interface.stores import Bucket as Bucket
     from idunno.plugins.connectors.interface.stores import Object as Object
@@ -46,7 +46,7 @@ class Connector(NamedTuple):
         return extra_command(self.name)
 
     def check_installed(self) -> None:
-        """Raises InvalidArgument, as do the methods that load a contract's module."""
+        """Raises InvalidArgument, as do the methods that load a role's module."""
         if not self.is_installed():
             raise InvalidArgument(f"the {self.name} connector needs an extra: run `{self.install_command}`")
 

@@ -1,6 +1,6 @@
-"""All that a connector may use of idunno, and the contracts that it fulfils.
+"""All that a connector may use of idunno, and the roles that it can play.
 
-A connector is a folder with one module for each contract, which the registry loads by its name:
+A connector is a folder with one module for each role, which the registry loads by its name:
 
     broker.py      brokers.Broker        streams, in a process that a node starts
     database.py    databases.Database    the input and results of jobs, in the client
@@ -8,7 +8,7 @@ A connector is a folder with one module for each contract, which the registry lo
     backups.py     stores.Backups        archives, in the client
     locations.py   stores.Locations      the files of dataset jobs, in a node's transfer helper
 
-The contracts are in three modules, so that no process imports what only another one needs.
+The roles are in three modules, so that no process imports what only another one needs.
 
 Rule 1: a connector raises only IdunnoError, or OSError for local files. No message has a secret.
 Rule 2: its coroutines never block the event loop, end soon when they are cancelled, and give up on

@@ -14,18 +14,18 @@ from idunno.models.columns import listed
 from idunno.models.results import UNTYPED
 from idunno.plugins.connectors.interface import Progress
 
-__all__ = ["Database", "Roles"]
+__all__ = ["ColumnUses", "Database"]
 __all__ += ["UNTYPED", "ResultTable", "TableBuilder"]  # the results of a job
 __all__ += ["cells", "in_groups", "write_parquet"]  # Arrow's arrays and batches
 __all__ += ["fold_name", "listed"]  # the names of columns
 
-type Roles = Callable[[list[str]], tuple[set[str], set[str]]]
+type ColumnUses = Callable[[list[str]], tuple[set[str], set[str]]]
 """Gets the names of a query's columns. Returns those that the model gets, and those that are kept
 in the results. Raises InvalidArgument."""
 
 
 class Database(Protocol):
-    async def read(self, url: str, query: str, roles: Roles, progress: Progress | None) -> IO[bytes]:
+    async def read(self, url: str, query: str, uses: ColumnUses, progress: Progress | None) -> IO[bytes]:
         """All rows as a temporary Parquet file, at its beginning. `progress` counts bytes."""
 
     async def check(self, url: str, table: str, keep: Sequence[str] | None) -> None:

@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import IO, Final
 
 from idunno.plugins.connectors.interface import DeadlineExceeded, InvalidArgument, Progress
-from idunno.plugins.connectors.interface.databases import ResultTable, Roles
+from idunno.plugins.connectors.interface.databases import ColumnUses, ResultTable
 from idunno.plugins.connectors.postgres.core.sql import table_name
 from idunno.plugins.connectors.postgres.reading import read_query
 from idunno.plugins.connectors.postgres.session import Session
@@ -19,13 +19,13 @@ CHECK_S: Final = 60.0
 """For connecting, which has a shorter timeout of its own, and a few reads of the catalog."""
 
 
-async def read(url: str, query: str, roles: Roles, progress: Progress | None) -> IO[bytes]:
+async def read(url: str, query: str, uses: ColumnUses, progress: Progress | None) -> IO[bytes]:
     if "\0" in query:  # libpq would run the part before it
         raise InvalidArgument("the query has the character NUL: remove it")
     session, report = Session(url), _reporter(progress, 0)
     file = tempfile.TemporaryFile()  # noqa: SIM115 - handed to the caller
     try:
-        await session.run(lambda _: read_query(session, query, roles, file, report))
+        await session.run(lambda _: read_query(session, query, uses, file, report))
         file.seek(0)
     except BaseException:
         file.close()

@@ -10,7 +10,7 @@ from typing import IO, Any, Final
 import pyarrow as pa
 
 from idunno.plugins.connectors.interface import InvalidArgument
-from idunno.plugins.connectors.interface.databases import Roles, write_parquet
+from idunno.plugins.connectors.interface.databases import ColumnUses, write_parquet
 from idunno.plugins.connectors.postgres.core.columns import SOURCE_TYPE, Column, select
 from idunno.plugins.connectors.postgres.core.sql import as_subquery, quoted
 from idunno.plugins.connectors.postgres.session import Session
@@ -19,11 +19,13 @@ DRIVER_TYPE: Final = b"POSTGRESQL:type"
 ENUMS: Final = "SELECT typname FROM pg_catalog.pg_type WHERE typtype = 'e'"
 
 
-def read_query(session: Session, query: str, roles: Roles, file: IO[bytes], progress: Callable[[int], None]) -> None:
+def read_query(
+    session: Session, query: str, uses: ColumnUses, file: IO[bytes], progress: Callable[[int], None]
+) -> None:
     """`progress` gets the bytes that were read. Raises IdunnoError, OSError."""
     session.begin("READ ONLY")
     enums = {name for (name,) in session.rows(ENUMS)}
-    columns = _columns(session.schema(query), enums, roles)
+    columns = _columns(session.schema(query), enums, uses)
     references = [f"c{at}" for at in range(len(columns))]
     selected = list(map(select, columns, references, strict=True))
     refusals = {condition: why for one in selected for condition, why in one.refusals.items()}
@@ -37,7 +39,7 @@ def read_query(session: Session, query: str, roles: Roles, file: IO[bytes], prog
         write_parquet(file, first.schema, chain([first], checked))
 
 
-def _columns(schema: Any, enums: set[str], roles: Roles) -> list[Column]:
+def _columns(schema: Any, enums: set[str], uses: ColumnUses) -> list[Column]:
     """Raises InvalidArgument."""
     names: list[str] = schema.names
     if not names:
@@ -47,7 +49,7 @@ def _columns(schema: Any, enums: set[str], roles: Roles) -> list[Column]:
         raise InvalidArgument(
             f"the query has {count} columns named {quoted(name)}: leave one out, or rename it with AS"
         )
-    inputs, kept = roles(names)
+    inputs, kept = uses(names)
     types = [field.metadata[DRIVER_TYPE].decode() for field in schema]
     return [
         Column(name, kind, is_enum=kind.removeprefix("_") in enums, is_kept=name in kept, is_input=name in inputs)
