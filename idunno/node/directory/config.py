@@ -30,6 +30,11 @@ HTTP_ADDRESSES_MAX: Final = 64
 STOP_S: Final = 10
 """The longest that a stop takes, apart from waiting for load balancers, requests and apps."""
 CONFIG_FILE: Final = "node.toml"
+_OPTIONAL: Final = frozenset(
+    {"labels", "gpus", "gpu_memory", "gpu_software", "cuda_packages", "model_network", "containers"}
+    | {"http_trusted_proxies", "serve_domain", "app_stop_s"}
+)
+"""These are not written with their defaults, so that an operator can append them to the file."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -374,6 +379,7 @@ def _parse(text: str) -> dict[str, Any]:
 
 
 def save_config(directory: Path, config: NodeConfig) -> None:
-    settings = {name: value for name, value in asdict(config).items() if value is not None}
+    unset = {one.name for one in fields(config) if one.name in _OPTIONAL and getattr(config, one.name) == one.default}
+    settings = {name: value for name, value in asdict(config).items() if value is not None and name not in unset}
     lines = [f"{name} = {toml_value(value)}\n" for name, value in settings.items()]
     replace_file(str(directory / CONFIG_FILE), "".join(lines).encode())

@@ -42,7 +42,7 @@ def test_bad_or_incomplete_settings_are_refused(gpus):
         config(gpus=gpus)
 
 
-def test_a_node_has_no_gpu_by_default_and_earlier_releases_read_its_settings(tmp_path):
+def test_a_node_has_no_gpu_by_default_and_its_gpu_settings_can_be_appended(tmp_path):
     assert config().gpu_settings() is None
     save_config(tmp_path, config())
     assert not any(word in (tmp_path / "node.toml").read_text() for word in ("gpu", "cuda"))
