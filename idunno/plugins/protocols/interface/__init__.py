@@ -1,4 +1,4 @@
-"""All that a protocol may import of idunno (docs/internals/gateway.md#foreign-protocols).
+"""All that a protocol may import of idunno.
 
 serving   begin here: `Protocol`, the `Gateway` that it gets, requests and predictions
 data      errors, signatures and rows. It does no I/O, so a protocol's `core/` imports only this
