@@ -53,7 +53,8 @@ class Lake:
         job = self.client.infer(
             model, f"file://{self.folder}/{source}", output=f"file://{self.folder}/{output}", **self.options | options
         )
-        self.info, report = job.wait(check=False), job.report()
+        self.info = job.wait() if state == "success" else job.wait(check=False)
+        report = job.report()
         assert self.info.state == state, (self.info.reason, report)
         return report
 
