@@ -9,8 +9,8 @@ import idunno
 from tests.cluster.datasets.housekeeping import copy_back, read_output
 from tests.cluster.datasets.lake import Lake
 from tests.cluster.harness import TOP
+from tests.cluster.membership import nightly_jobs
 from tests.cluster.membership.old_releases import Mixed, old_release
-from tests.support import nightly_jobs
 
 pytestmark = pytest.mark.cluster
 

@@ -39,7 +39,8 @@ def typed_night(client, root, number):
     for at, (suffix, model, options) in enumerate(JOBS):
         lake = Lake(client, root / str(at))
         lake.put(f"year=2026/{KEYS}/{number}.{suffix}", TABLE)
-        report = lake.run(model, **options)
+        # The old release has no `drop`, and gives a model no kept column.
+        report = lake.run(model, **{key: value for key, value in options.items() if number or key != "drop"})
         assert (report.scored, report.unchanged) == (1, number), JOBS[at]
         assert content(lake.output / lake.parts()[-1]) == content(lake.output / lake.parts()[0]), JOBS[at]
 
