@@ -24,7 +24,7 @@ from idunno.runner.interface.signature import TYPES, Argument, metadata_files, s
 
 
 class GraphModel(SelfDescribing):
-    """A subclass runs the graph, and answers questions about it, also during `__init__`."""
+    """A subclass runs the graph, and describes it, also during `__init__`."""
 
     def __init__(self, setup: Setup, inputs: Sequence[Argument], outputs: Sequence[Argument]) -> None:
         self.setup, self._inputs, self._outputs = setup, inputs, outputs
