@@ -1,4 +1,4 @@
-"""For compiled models (docs/concepts/compiled-models.md), in the model's process."""
+"""For compiled models (see `idunno docs compiled-models`), in the model's process."""
 
 from idunno.base.malloc import give_back_free_memory
 from idunno.models.hosted.execution import ModelPart
