@@ -44,3 +44,9 @@ def test_a_document_reads_the_same_however_it_is_saved(tmp_path: Path, name, tex
     for mark, encoding in SAVED:
         path.write_bytes((mark + text.replace("\n", "\r\n")).encode(encoding))
         assert read(path) == clean, (mark, encoding)
+
+
+@pytest.mark.parametrize(("first", "second"), [("utf-8", "utf-16-le"), ("utf-16", "utf-8")])
+def test_secrets_are_noticed_in_an_env_file_to_which_another_shell_has_appended(tmp_path: Path, first, second) -> None:
+    (path := tmp_path / ".env").write_bytes("A=1\r\n".encode(first) + "API_KEY=2\r\n".encode(second))
+    assert names_in(path) == {"A", "API_KEY"}

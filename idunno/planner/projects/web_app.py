@@ -11,7 +11,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
-from idunno.base.text import document_text, some_of
+from idunno.base.text import some_of
 from idunno.models import model_toml
 from idunno.models.findings import Finding, Kind
 from idunno.models.hosted.web import WEB
@@ -159,7 +159,7 @@ def _used(folder: Folder, modules: Sequence[str]) -> list[str]:
 
 
 def _text_of(env_file: Path | None) -> str:
-    return document_text(env_file.read_bytes(), "ignore") if env_file and env_file.is_file() else ""
+    return env_file.read_text(errors="ignore").replace("\0", "") if env_file and env_file.is_file() else ""
 
 
 def _serving(app: App, choice: Choice, directory: str, threads: int) -> str:

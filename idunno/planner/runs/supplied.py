@@ -9,7 +9,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from idunno.base.text import document_text
 from idunno.models.findings import Finding, Kind
 from idunno.models.hosted.changed_files import is_within
 from idunno.models.hosted.config import ModelConfig
@@ -59,5 +58,6 @@ def _is_supplied(finding: Finding, config: ModelConfig) -> bool:
 def names_in(env_file: Path) -> set[str]:
     """The variables that a file seems to set, even if it is no valid .env file. Raises OSError."""
     with env_file.open("rb") as file:
-        text = document_text(file.read(ENV_FILE_BYTES_MAX), "ignore")
+        # Not as a document: after `>>` in PowerShell, one part may be UTF-8 and another UTF-16.
+        text = file.read(ENV_FILE_BYTES_MAX).decode(errors="ignore").replace("\0", "")
     return set(_ASSIGNMENT.findall(_QUOTED_VALUE.sub("=", text)))
