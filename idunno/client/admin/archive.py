@@ -92,9 +92,9 @@ async def open_archive(where: str | os.PathLike[str]) -> Archive:
     if not (scheme := scheme_of(where)):
         return Archive(Folder(Path(where)))
     connector = connector_of(where)
-    if connector is None or not connector.is_store:
+    if connector is None or connector.kind != "store":
         raise InvalidArgument(f"backups cannot be kept at {scheme}://: name s3://BUCKET/PREFIX or a folder")
-    return Archive(await asyncio.to_thread(connector.backups().open_objects, os.fspath(where)))
+    return Archive(await asyncio.to_thread(connector.objects, os.fspath(where)))
 
 
 def find_archive(source: str) -> tuple[str, str | None] | None:

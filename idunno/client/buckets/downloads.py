@@ -31,7 +31,7 @@ _NAME_ERRORS: Final = (errno.EEXIST, errno.EISDIR, errno.ENOTDIR, errno.ENAMETOO
 
 
 async def open_bucket(url: str, *, reads_only: bool) -> Bucket:
-    return await asyncio.to_thread(connector_for(url).store().open_bucket, url, reads_only=reads_only)
+    return await asyncio.to_thread(connector_for(url).bucket, url, reads_only=reads_only)
 
 
 async def object_or_below(bucket: Bucket, key: str) -> Object | dict[str, Object]:

@@ -30,14 +30,11 @@ async def check_target(target: Target, source: Source | None) -> None:
         raise InvalidArgument(
             f"results are not compressed: leave out the last suffix of {bucket.url()}, or use .parquet"
         )
-    if source is not None and source.connector == target.connector:
-        (name, key), (own_name, _) = map(target.connector.store().split_url, (source.url, target.url))
-        if name == own_name and key == bucket.key:
-            raise InvalidArgument(f"writing to {bucket.url()} would overwrite the input: name another key")
-        if name == own_name and (not key or bucket.key.startswith(f"{key}/")):
-            raise InvalidArgument(
-                f"{bucket.url()} would become part of the input {bucket.url(key)}: name a key outside it"
-            )
+    key = bucket.key_of(source.url) if source is not None and source.connector == target.connector else None
+    if key == bucket.key:
+        raise InvalidArgument(f"writing to {bucket.url()} would overwrite the input: name another key")
+    if key is not None and (not key or bucket.key.startswith(f"{key}/")):
+        raise InvalidArgument(f"{bucket.url()} would become part of the input {bucket.url(key)}: name a key outside it")
     # Some servers make a missing bucket when it is written to. Writing needs no right to list.
     with suppress(PermissionDenied):
         async for _ in bucket.keys(bucket.key, 1):

@@ -36,7 +36,7 @@ def is_in_bucket(path: object) -> bool:
     """Only a `str` can be. A gateway and a watched folder deploy a `Path`, so no user can make a
     node connect."""
     connector = connector_of(path)
-    return connector is not None and connector.is_store
+    return connector is not None and connector.kind == "store"
 
 
 def as_remote(found: FoundModel, path: Path, folder: Path, shown: str) -> FoundModel:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import IO, TYPE_CHECKING
 
 from idunno.base.errors import DeadlineExceeded, InvalidArgument
@@ -67,15 +68,15 @@ class Source(_Remote):
 
     async def _read(self, any_files: bool) -> Input:
         """`any_files`: the model takes files of any format."""
-        if not self.connector.is_database:
+        if self.connector.kind == "store":
             from idunno.client.buckets.inputs import open_input  # it imports NumPy
 
             return await open_input(self, any_files=any_files)
-        from idunno.client.jobs.query_columns import uses_for  # so does this
+        from idunno.client.jobs.query_columns import column_uses  # so does this
 
         if not self.query.strip():
             raise InvalidArgument(f"{self.name} is a database: select its rows with `--query 'SELECT ...'` or `query=`")
-        uses = uses_for(self.signature, self.options)
+        uses = partial(column_uses, self.signature, self.options)
         return await self.connector.database().read(self.url, self.query, uses, self.progress), "parquet"
 
 
@@ -94,7 +95,7 @@ class Target(_Remote):
     async def check(self, *, source: Source | None = None, keep: Sequence[str] | None = None) -> None:
         """Raise now what `write` would raise after the job, as far as that can be known. `source`:
         the job's input. `keep`: the kept columns. Each is None if it is not known."""
-        if self.connector.is_database:
+        if self.connector.kind == "database":
             await self.connector.database().check(self.url, self.table, keep)
         else:
             from idunno.client.buckets.outputs import check_target
@@ -105,7 +106,7 @@ class Target(_Remote):
         """Write all results or none. `progress` counts rows for a database, and else bytes."""
         from idunno.client.connection.base import TRANSFER_S
 
-        if self.connector.is_database:
+        if self.connector.kind == "database":
             limit_s = results.client._deadline(TRANSFER_S).total_s
             await self.connector.database().write(self.url, self.table, results.table(), progress, limit_s)
         else:
@@ -147,7 +148,7 @@ def _is_database(url: str) -> bool:
             f"jobs cannot use {scheme_of(url)}:// URLs here: give a local path, s3://BUCKET/KEY or "
             "postgresql://HOST/DATABASE"
         )
-    if connector.is_broker:
+    if connector.kind == "broker":
         raise InvalidArgument(f"{without_secrets(url)} has no end, so it is not for a job: use `idunno stream add`")
     connector.check_installed()
-    return connector.is_database
+    return connector.kind == "database"

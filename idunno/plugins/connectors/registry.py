@@ -4,20 +4,19 @@ from __future__ import annotations
 import importlib
 import importlib.util
 import re
-from typing import TYPE_CHECKING, Final, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, cast
 
 from idunno.base.errors import InvalidArgument
 
 if TYPE_CHECKING:  # the core names the roles by these
-    from idunno.plugins.connectors.interface.brokers import Broker as Broker
     from idunno.plugins.connectors.interface.brokers import Consumer as Consumer
     from idunno.plugins.connectors.interface.brokers import Producer as Producer
-    from idunno.plugins.connectors.interface.databases import ColumnUses as ColumnUses
+    from idunno.plugins.connectors.interface.brokers import StreamSpec
     from idunno.plugins.connectors.interface.databases import Database
-    from idunno.plugins.connectors.interface.stores import Backups, Locations, Store
     from idunno.plugins.connectors.interface.stores import Bucket as Bucket
     from idunno.plugins.connectors.interface.stores import Object as Object
     from idunno.plugins.connectors.interface.stores import Objects as Objects
+    from idunno.plugins.connectors.s3.locations import Versions
 
 _SCHEME: Final = re.compile(r"((?:jdbc:)?[A-Za-z][A-Za-z0-9+]*)://")  # as a path, JDBC's would show its password
 
@@ -27,14 +26,8 @@ class Connector(NamedTuple):
     """Of its folder, and of its extra."""
     library: str
     """The module that the extra installs."""
-    is_broker: bool = False
-    """It carries streams. The others hold the data of jobs."""
-    is_database: bool = False
-    """An input is a query, and an output is a table."""
-
-    @property
-    def is_store(self) -> bool:
-        return not (self.is_broker or self.is_database)
+    kind: Literal["broker", "database", "store"]
+    """A broker carries streams. The others hold the data of jobs, in tables or in files."""
 
     def is_installed(self) -> bool:
         return importlib.util.find_spec(self.library) is not None
@@ -50,35 +43,38 @@ class Connector(NamedTuple):
         if not self.is_installed():
             raise InvalidArgument(f"the {self.name} connector needs an extra: run `{self.install_command}`")
 
-    def broker(self) -> Broker:
-        return cast("Broker", self._load("broker"))
+    def consumer(self, stream: StreamSpec, attempt: int) -> Consumer:
+        return cast("Consumer", self._load("reader").Reader(stream, attempt))
+
+    def producer(self, url: str) -> Producer:
+        return cast("Producer", self._load("writer").Writer(url))
 
     def database(self) -> Database:
         return cast("Database", self._load("database"))
 
-    def store(self) -> Store:
-        return cast("Store", self._load("store"))
+    def bucket(self, url: str, *, reads_only: bool) -> Bucket:
+        return cast("Bucket", self._load("store").open_bucket(url, reads_only=reads_only))
 
-    def backups(self) -> Backups:
-        return cast("Backups", self._load("backups"))
+    def objects(self, url: str) -> Objects:
+        return cast("Objects", self._load("backups").Prefix(url))
 
-    def locations(self) -> Locations:
-        return cast("Locations", self._load("locations"))
+    def versions(self) -> Versions:
+        return cast("Versions", self._load("locations").Versions())
 
-    def _load(self, module: str) -> object:
+    def _load(self, module: str) -> Any:
         self.check_installed()
         return importlib.import_module(f"idunno.plugins.connectors.{self.name}.{module}")
 
 
-_S3: Final = Connector("s3", "obstore")
-_POSTGRES: Final = Connector("postgres", "adbc_driver_postgresql", is_database=True)
-_REDIS: Final = Connector("redis", "redis", is_broker=True)
+_S3: Final = Connector("s3", "obstore", "store")
+_POSTGRES: Final = Connector("postgres", "adbc_driver_postgresql", "database")
+_REDIS: Final = Connector("redis", "redis", "broker")
 CONNECTORS: Final = {
     "s3": _S3,
     "s3a": _S3,  # as Spark writes it
     "postgresql": _POSTGRES,
     "postgres": _POSTGRES,
-    "kafka": Connector("kafka", "confluent_kafka", is_broker=True),
+    "kafka": Connector("kafka", "confluent_kafka", "broker"),
     "redis": _REDIS,
     "rediss": _REDIS,
 }

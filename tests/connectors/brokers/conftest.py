@@ -38,10 +38,10 @@ def topic():
 
 class Clients(ExitStack):
     def consumer(self, url, attempt=1, **changes):
-        return self.enter_context(closing(persist(connector_of(url).broker().consumer, spec(url, **changes), attempt)))
+        return self.enter_context(closing(persist(connector_of(url).consumer, spec(url, **changes), attempt)))
 
     def producer(self, url):
-        return self.enter_context(closing(persist(connector_of(url).broker().producer, url)))
+        return self.enter_context(closing(persist(connector_of(url).producer, url)))
 
     def write(self, url, messages):
         producer = self.producer(url)

@@ -34,7 +34,7 @@ class ObjectStore:
 
     def __init__(self, node_directory: Path) -> None:
         self._node_directory = node_directory
-        self._versions = CONNECTORS["s3"].locations().open_versions()
+        self._versions = CONNECTORS["s3"].versions()
         self._writes = asyncio.Semaphore(WRITES_MAX)
 
     def pages(self, folder: str) -> AsyncGenerator[list[Entry]]:

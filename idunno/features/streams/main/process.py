@@ -96,14 +96,13 @@ class Process:
         self.check_lease()
         spec, attempt = self.assignment.spec, self.assignment.attempt
         with ExitStack() as opened:
-            target = opened.enter_context(closing(connector_for(spec.target).broker().producer(spec.target)))
+            target = opened.enter_context(closing(connector_for(spec.target).producer(spec.target)))
             try:
-                dead_letters = opened.enter_context(
-                    closing(connector_for(spec.dead_letters).broker().producer(spec.dead_letters))
-                )
+                dead_letters = connector_for(spec.dead_letters).producer(spec.dead_letters)
             except IdunnoError as error:  # most users have never named this topic
                 raise type(error)(f"{error}; this is the topic for bad messages, which --dead-letters sets") from error
-            source = opened.enter_context(closing(connector_for(spec.source).broker().consumer(spec, attempt)))
+            opened.callback(dead_letters.close)
+            source = opened.enter_context(closing(connector_for(spec.source).consumer(spec, attempt)))
             pump = Pump(spec, parse(spec.source).name, self, source, target, dead_letters)
             while not self.stopping.is_set():
                 pump.step()

@@ -58,7 +58,7 @@ class RealProcesses:
         return time.monotonic()
 
     def connectors(self) -> set[str]:
-        return {one.name for one in set(CONNECTORS.values()) if one.is_broker and one.is_installed()}
+        return {one.name for one in set(CONNECTORS.values()) if one.kind == "broker" and one.is_installed()}
 
     async def spawn(self) -> Process:
         return RealProcess(await start_process(*RUN_MODULE, "idunno.features.streams.main", self._directory))

@@ -2,11 +2,11 @@
 
 A connector is a folder with one module for each role, which the registry loads by its name:
 
-    broker.py      brokers.Broker        streams, in a process that a node starts
-    database.py    databases.Database    the input and results of jobs, in the client
-    store.py       stores.Store          the same and models, in the client
-    backups.py     stores.Backups        archives, in the client
-    locations.py   stores.Locations      the files of dataset jobs, in a node's transfer helper
+    a broker     reader.Reader(stream, attempt)       Consumer   in a stream's process
+                 writer.Writer(url)                   Producer
+    a database   database                             Database   in the client
+    a store      store.open_bucket(url, reads_only)   Bucket     in the client: jobs and models
+                 backups.Prefix(url)                  Objects    in the client: archives
 
 The roles are in three modules, so that no process imports what only another one needs.
 
@@ -35,10 +35,6 @@ from idunno.base.errors import (
     Unconfirmed,
 )
 from idunno.base.text import document_text
-
-__all__ = ["Cancelled", "Conflict", "Corrupt", "DeadlineExceeded", "Exhausted", "IdunnoError"]
-__all__ += ["InvalidArgument", "ModelFailed", "NotFound", "PermissionDenied", "TooLarge", "Unavailable", "Unconfirmed"]
-__all__ += ["Progress", "document_text"]
 
 type Progress = Callable[[int, int], None]
 """Gets what is done and the total, which is 0 if it is not known. Call it on the event loop."""

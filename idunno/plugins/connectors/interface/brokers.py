@@ -1,22 +1,22 @@
-# What a stream needs of a message broker. A connector's `broker` module is a Broker.
+# What a stream needs of a message broker.
 #
 # Rule 1: every method blocks for a few seconds at most, and one thread calls them.
 # Rule 2: any method may raise Unavailable, with a reason that users can act on and without secrets.
 #         The same call is then repeated on the same object, which reconnects by itself.
 # Rule 3: a method raises Conflict if the consumer has lost its place: to another node, or with a
 #         broker that lost its data. The stream then opens all again, at the committed offsets.
+# Rule 4: creating either one also raises InvalidArgument, for settings that cannot work.
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Protocol
 
+# A stream, and what it carries.
 from idunno.features.streams.api import BATCH_BYTES, StreamSpec
-from idunno.features.streams.core.addresses import Address, parse
 from idunno.features.streams.core.brokers import Headers, Message
 
-__all__ = ["Broker", "Consumer", "Producer", "taken_by"]
-__all__ += ["BATCH_BYTES", "Headers", "Message", "StreamSpec"]  # a stream and what it carries
-__all__ += ["Address", "parse"]  # the URL of a topic
+# The URL of a topic.
+from idunno.features.streams.core.addresses import Address, parse
 
 
 def taken_by(stream: str, group: str) -> str:
@@ -28,6 +28,8 @@ def taken_by(stream: str, group: str) -> str:
 
 
 class Consumer(Protocol):
+    """It is created with an `attempt`, which increases with each node that takes the stream."""
+
     def poll(self, limit: int, wait_s: float) -> list[Message]:
         """The next messages, in order within each partition. It waits only while there is none. The
         first ones are those that an earlier consumer has not committed. Their size is bounded by
@@ -66,13 +68,3 @@ class Producer(Protocol):
     def close(self) -> None:
         """Drops what is not acknowledged, and raises nothing."""
         ...
-
-
-class Broker(Protocol):
-    """Both also raise InvalidArgument, for settings that cannot work."""
-
-    def consumer(self, stream: StreamSpec, attempt: int) -> Consumer:
-        """`attempt` increases with each node that takes the stream."""
-        ...
-
-    def producer(self, url: str) -> Producer: ...

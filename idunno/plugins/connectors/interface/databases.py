@@ -5,19 +5,20 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import IO, Protocol
 
-from idunno.client.tables.result_table import ResultTable
-from idunno.formats import cells
-from idunno.formats.table_builder import TableBuilder
-from idunno.formats.writers import in_groups, write_parquet
-from idunno.inputs.common.column_matching import fold_name
-from idunno.models.columns import listed
-from idunno.models.results import UNTYPED
 from idunno.plugins.connectors.interface import Progress
 
-__all__ = ["ColumnUses", "Database"]
-__all__ += ["UNTYPED", "ResultTable", "TableBuilder"]  # the results of a job
-__all__ += ["cells", "in_groups", "write_parquet"]  # Arrow's arrays and batches
-__all__ += ["fold_name", "listed"]  # the names of columns
+# The results of a job.
+from idunno.client.tables.result_table import ResultTable
+from idunno.formats.table_builder import TableBuilder
+from idunno.models.results import UNTYPED
+
+# Arrow's arrays and batches.
+from idunno.formats import cells
+from idunno.formats.writers import in_groups, write_parquet
+
+# The names of columns.
+from idunno.inputs.common.column_matching import fold_name
+from idunno.models.columns import listed
 
 type ColumnUses = Callable[[list[str]], tuple[set[str], set[str]]]
 """Gets the names of a query's columns. Returns those that the model gets, and those that are kept

@@ -1,24 +1,26 @@
-# What idunno needs of an object store: a Store, Backups and Locations.
+# What idunno needs of an object store.
 #
-# Rule: a request raises NotFound, PermissionDenied, Conflict (a condition failed), InvalidArgument
-#       or Unavailable, after the connector has repeated what another attempt may get through.
+# Rule 1: a request raises NotFound, PermissionDenied, Conflict (a condition failed),
+#         InvalidArgument or Unavailable, after the connector has repeated what may yet succeed.
+# Rule 2: opening a Bucket or Objects may block while it looks for credentials.
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import IO, NamedTuple, Protocol
 
-from idunno.base.installing.certificates import trusted_ca_file
-from idunno.base.installing.python import extra_command
-from idunno.base.tasks import for_each, outcome_of
-from idunno.formats.members import is_listed
-from idunno.jobs.store import ABSENT, Entry, check_read, written_meanwhile
 from idunno.plugins.connectors.interface import Progress
 
-__all__ = ["Backups", "Bucket", "Locations", "Object", "Objects", "Store", "Versions"]
-__all__ += ["ABSENT", "Entry", "check_read", "is_listed", "written_meanwhile"]  # files and their versions
-__all__ += ["extra_command", "trusted_ca_file"]  # this installation
-__all__ += ["for_each", "outcome_of"]  # tasks
+# Files and their versions.
+from idunno.formats.members import is_listed
+from idunno.jobs.store import ABSENT, Entry, check_read, written_meanwhile
+
+# This installation.
+from idunno.base.installing.certificates import trusted_ca_file
+from idunno.base.installing.python import extra_command
+
+# Tasks.
+from idunno.base.tasks import for_each, outcome_of
 
 
 class Object(NamedTuple):
@@ -38,6 +40,9 @@ class Bucket(Protocol):
 
     def below(self, name: str) -> str:
         """The key of `name` under the URL's prefix."""
+
+    def key_of(self, url: str) -> str | None:
+        """What another URL of this connector names here. None: it is in another bucket."""
 
     async def object_at(self, key: str) -> Object | None: ...
 
@@ -59,14 +64,6 @@ class Bucket(Protocol):
         """Store all of `file` under `key`, or nothing."""
 
 
-class Store(Protocol):
-    def split_url(self, url: str) -> tuple[str, str]:
-        """The bucket's name and the key."""
-
-    def open_bucket(self, url: str, *, reads_only: bool = False) -> Bucket:
-        """It may block while it looks for credentials. `reads_only`: nothing large is sent."""
-
-
 class Objects(Protocol):
     """The objects under a prefix. Each appears whole or not at all."""
 
@@ -81,34 +78,3 @@ class Objects(Protocol):
     async def download(self, key: str, file: IO[bytes]) -> None: ...
 
     async def write(self, key: str, content: bytes | Path) -> None: ...
-
-
-class Backups(Protocol):
-    def open_objects(self, url: str) -> Objects:
-        """It may block, as `open_bucket` does."""
-
-
-class Versions(Protocol):
-    """Files that others may change at any time. `folder` is a URL that ends in a slash. Each method
-    keeps the promises of its counterpart in `Store` of jobs/store.py."""
-
-    def forget_settings(self) -> None: ...
-
-    def pages(self, folder: str, size: int, *, only_plain: bool) -> AsyncGenerator[list[Entry]]:
-        """`only_plain`: leave out the files whose names cannot be read."""
-
-    async def stat(self, folder: str, name: str) -> Entry | None: ...
-
-    async def read(self, folder: str, file: Entry, at: int, end: int, take: Callable[[int, memoryview], None]) -> None:
-        """Gives `take` each piece of [at, end) with its position, once and in order."""
-
-    async def publish(self, folder: str, name: str, content: memoryview, replaces: str) -> str: ...
-
-    async def delete(self, folder: str, file: Entry) -> None: ...
-
-    async def probe_conditions(self, folder: str, name: str) -> bool:
-        """Tries them with the new file `name`, and removes it."""
-
-
-class Locations(Protocol):
-    def open_versions(self) -> Versions: ...

@@ -85,7 +85,7 @@ class Connection:
 
     @contextmanager
     def explaining(self, handle: Consumer | Producer) -> Iterator[None]:
-        """Turns KafkaException into the errors of a Broker. `handle` must have no assignment."""
+        """Turns KafkaException into the interface's errors. `handle` must have no assignment."""
         try:
             try:
                 yield

@@ -19,7 +19,7 @@ import confluent_kafka as kafka
 from confluent_kafka import KafkaError, KafkaException, TopicPartition
 
 from idunno.plugins.connectors.interface import Conflict, InvalidArgument
-from idunno.plugins.connectors.interface.brokers import Headers, Message, StreamSpec, taken_by
+from idunno.plugins.connectors.interface.brokers import Consumer, Headers, Message, StreamSpec, taken_by
 from idunno.plugins.connectors.kafka import connection
 from idunno.plugins.connectors.kafka.owner import Owner
 
@@ -49,7 +49,7 @@ _call_headers: Final = methodcaller("headers")
 checks for that; the interpreter's optimized one does not."""
 
 
-class KafkaConsumer:
+class Reader(Consumer):
     def __init__(self, stream: StreamSpec, attempt: int) -> None:
         self._stream, self._owner = stream, Owner(stream.name, attempt, secrets.token_hex(4))
         self._connection = connection.Connection(stream.source)

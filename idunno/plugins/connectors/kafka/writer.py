@@ -15,7 +15,7 @@ from typing import Final
 import confluent_kafka as kafka
 from confluent_kafka import KafkaError, KafkaException
 
-from idunno.plugins.connectors.interface.brokers import Message
+from idunno.plugins.connectors.interface.brokers import Message, Producer
 from idunno.plugins.connectors.kafka import connection
 from idunno.plugins.connectors.kafka.partitions import partition_of, partitioner_of
 
@@ -43,7 +43,7 @@ _FAULTS_OF_A_MESSAGE: Final = (
 )
 
 
-class KafkaProducer:
+class Writer(Producer):
     def __init__(self, url: str) -> None:
         self._connection = connection.Connection(url)
         self._partitioner = partitioner_of(self._connection.settings)

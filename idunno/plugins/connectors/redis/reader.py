@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from idunno.plugins.connectors.interface import Conflict, InvalidArgument, Unavailable
-from idunno.plugins.connectors.interface.brokers import BATCH_BYTES, Message, StreamSpec, taken_by
+from idunno.plugins.connectors.interface.brokers import BATCH_BYTES, Consumer, Message, StreamSpec, taken_by
 from idunno.plugins.connectors.redis.connection import WAIT_S, Command, Connection
 from idunno.plugins.connectors.redis.entries import message_of
 
@@ -27,8 +27,8 @@ _PREFIX: Final = "idunno:"
 Id = tuple[int, int]
 
 
-class RedisConsumer:
-    def __init__(self, stream: StreamSpec) -> None:
+class Reader(Consumer):
+    def __init__(self, stream: StreamSpec, attempt: int) -> None:
         self._connection = Connection(stream.source)
         self._key, self._group, self._name = self._connection.key, stream.group, _PREFIX + stream.name
         self._field = self._connection.address.settings.get("field")

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from idunno.plugins.connectors.interface import Unavailable
-from idunno.plugins.connectors.interface.brokers import Message
+from idunno.plugins.connectors.interface.brokers import Message, Producer
 from idunno.plugins.connectors.redis.connection import Command, Connection
 from idunno.plugins.connectors.redis.entries import fields_of
 
@@ -17,7 +17,7 @@ RECEIPT_S: Final = 24 * 3600
 """After a longer outage, a batch may be written twice."""
 
 
-class RedisProducer:
+class Writer(Producer):
     def __init__(self, url: str) -> None:
         self._connection = connection = Connection(url)
         settings = connection.address.settings

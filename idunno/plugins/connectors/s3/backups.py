@@ -1,4 +1,4 @@
-# A prefix of a bucket as the objects of an archive. This module is a Backups.
+# A prefix of a bucket as the objects of an archive.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
@@ -9,7 +9,6 @@ from typing import IO, Final
 from obstore.store import S3Store
 
 from idunno.plugins.connectors.interface import Corrupt
-from idunno.plugins.connectors.s3.buckets import Bucket
 from idunno.plugins.connectors.s3.store import open_bucket
 
 PART_BYTES: Final = 8 * 1024 * 1024
@@ -18,8 +17,8 @@ PARTS_AT_ONCE: Final = 4
 
 
 class Prefix:
-    def __init__(self, bucket: Bucket) -> None:
-        self._bucket = bucket
+    def __init__(self, url: str) -> None:
+        self._bucket = open_bucket(url)
 
     def url(self, key: str) -> str:
         return self._bucket.url(self._bucket.below(key))
@@ -56,8 +55,3 @@ class Prefix:
 
         path = self._bucket.below(key)
         await self._bucket.request("write", path, put)
-
-
-def open_objects(url: str) -> Prefix:
-    """Raises as `open_bucket` does."""
-    return Prefix(open_bucket(url))

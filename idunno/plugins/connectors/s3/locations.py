@@ -1,7 +1,7 @@
-"""S3 as Locations: the files of dataset jobs. A version is an ETag without its quotes.
+"""The requests of dataset jobs, in a node's transfer helper.
 
-Some servers ignore the conditions of a request. So a read checks the ETag of its response too, and
-each attempt of a write or a deletion compares first.
+A version is an ETag without its quotes. Some servers ignore the conditions of a request. So a read
+checks the ETag of its response too, and each attempt of a write or a deletion compares first.
 """
 
 from __future__ import annotations
@@ -32,11 +32,10 @@ SETTINGS_S: Final = 300.0
 """Then credentials are looked up again: those in a file may have been rotated."""
 
 
-def open_versions() -> S3Versions:
-    return S3Versions()
+class Versions:
+    """Files that others may change at any time. `folder` is a URL that ends in a slash. Each method
+    keeps the promises of its counterpart in `Store` of jobs/store.py."""
 
-
-class S3Versions:
     def __init__(self) -> None:
         self._settings: Settings | None = None
         self._expires_s = 0.0
@@ -124,6 +123,7 @@ class S3Versions:
                 await bucket.request("delete", key, attempt)
 
     async def read(self, folder: str, file: Entry, at: int, end: int, take: Callable[[int, memoryview], None]) -> None:
+        """Gives `take` each piece of [at, end) with its position, once and in order."""
         if at == end:
             check_read(folder, file, await self.stat(folder, file.name))
             return

@@ -1,4 +1,4 @@
-# S3, and the object stores that speak its API, as a Store (`idunno docs object-stores`).
+# S3, and the object stores that speak its API, for jobs and models (`idunno docs object-stores`).
 #
 # Rule 1: an upload that fails or is cancelled is aborted, because its parts would cost money.
 #         obstore does that when its source raises, but not when its task is cancelled.
@@ -16,8 +16,7 @@ from obstore.store import S3Store
 
 from idunno.plugins.connectors.interface import Conflict, NotFound, PermissionDenied, Progress, TooLarge, Unavailable
 from idunno.plugins.connectors.interface.stores import Object, outcome_of
-from idunno.plugins.connectors.s3.buckets import Bucket
-from idunno.plugins.connectors.s3.buckets import split_url as split_url
+from idunno.plugins.connectors.s3.buckets import Bucket, split_url
 from idunno.plugins.connectors.s3.settings import find_settings
 
 OBJECTS_MAX: Final = 500_000
@@ -41,6 +40,10 @@ def open_bucket(url: str, *, reads_only: bool = False) -> StoreBucket:
 
 
 class StoreBucket(Bucket):
+    def key_of(self, url: str) -> str | None:
+        name, key = split_url(url)
+        return key if name == self.name else None
+
     async def object_at(self, key: str) -> Object | None:
         """None also for the empty object with which some tools mark a folder."""
         try:

@@ -8,13 +8,13 @@ import pytest
 from idunno.base.installing.python import extra_command
 from tests.integration.base.installing.support import follow, python_without, run, write_wheel
 
-CONNECTOR = "from idunno.plugins.connectors.registry import CONNECTORS; CONNECTORS[{!r}].{}()"
+CONNECTOR = "from idunno.plugins.connectors.registry import CONNECTORS; CONNECTORS[{!r}]._load({!r})"
 USES = {
     "protobuf": "from idunno.node.admin.local_ports import parse_served; parse_served(['grpc@8500'], 1)",
     "obstore": CONNECTOR.format("s3", "store"),
     "botocore": "from idunno.plugins.connectors.s3.settings import with_botocore; with_botocore('lenient', 'it')",
-    "redis": CONNECTOR.format("redis", "broker"),
-    "confluent-kafka": CONNECTOR.format("kafka", "broker"),
+    "redis": CONNECTOR.format("redis", "reader"),
+    "confluent-kafka": CONNECTOR.format("kafka", "reader"),
     "adbc-driver-postgresql": CONNECTOR.format("postgres", "database"),
 }
 

@@ -29,7 +29,7 @@ def test_a_missing_topic_for_dead_letters_is_explained(monkeypatch):
             raise Unavailable(f"{url} does not exist")
         return SimpleNamespace(close=list)
 
-    connector = SimpleNamespace(broker=lambda: SimpleNamespace(producer=producer))
+    connector = SimpleNamespace(producer=producer)
     monkeypatch.setattr(process, "connector_for", lambda url: connector)
     assignment = Assignment(spec=replace(SPEC, target="out", dead_letters="out.dlq"), attempt=1, owners=[], until_s=0)
     with pytest.raises(Unavailable, match=r"out\.dlq does not exist; .* --dead-letters"):
