@@ -10,7 +10,7 @@ from confluent_kafka import KafkaError, TopicPartition
 
 from idunno.base.errors import Conflict, InvalidArgument, Unavailable
 from idunno.features.streams.core.brokers import Message
-from idunno.plugins.connectors.kafka import broker, connection, reader
+from idunno.plugins.connectors.kafka import connection, reader, writer
 from tests.connectors.brokers.support import PASSWORD, make_certificate, persist, proxy, spec, take, values
 from tests.connectors.mock_kafka import FETCH, OFFSET_COMMIT, PRODUCE, MockKafka
 
@@ -119,7 +119,7 @@ def test_another_default_group_protocol_does_not_stop_a_stream(clients, kafka, t
 
 def test_a_missing_source_is_reported_and_not_created(kafka, topic):
     for _ in range(2):
-        reason(broker.consumer, spec(kafka.url(topic)), 1, expected="the topic does not exist")
+        reason(reader.Reader, spec(kafka.url(topic)), 1, expected="the topic does not exist")
 
 
 def test_a_partition_that_is_added_is_read_from_its_start(clients, kafka, topic, monkeypatch):
@@ -195,10 +195,10 @@ def test_bad_settings_are_refused_without_their_secrets(kafka, tmp_path, monkeyp
     if text:
         (tmp_path / PASSWORD).write_text(text)
     with pytest.raises(InvalidArgument, match=advice) as error:
-        broker.producer(kafka.url("t"))
+        writer.Writer(kafka.url("t"))
     assert PASSWORD not in str(error.value)
     with pytest.raises(InvalidArgument, match="IDUNNO_KAFKA_EU_PASSWORD"):
-        broker.producer(kafka.url("t?profile=eu"))
+        writer.Writer(kafka.url("t?profile=eu"))
 
 
 def frame(file):
@@ -270,9 +270,9 @@ def test_tls_and_sasl_work_and_their_failures_are_told_apart(clients, tmp_path, 
     monkeypatch.setenv("IDUNNO_KAFKA_EU_PASSWORD", "wrong horse")
     with mock_behind(tls_and_sasl(context)) as url, clients:
         url += "?profile=eu&sasl.username=me&ssl.ca.location="
-        assert "certificate verify failed" in reason(broker.producer, f"{url}{stranger[0]}", expected="TLS failed")
+        assert "certificate verify failed" in reason(writer.Writer, f"{url}{stranger[0]}", expected="TLS failed")
         url += str(certificate[0])
-        assert "horse" not in reason(broker.consumer, spec(url), 1, expected="authentication failed")
+        assert "horse" not in reason(reader.Reader, spec(url), 1, expected="authentication failed")
         monkeypatch.setenv("IDUNNO_KAFKA_EU_PASSWORD", PASSWORD)
         clients.write(url, [Message(b"0")])
         assert values(take(clients.consumer(url), 1)) == [b"0"]

@@ -5,7 +5,7 @@ import pytest
 
 from idunno.base.errors import Conflict, InvalidArgument, Unavailable
 from idunno.features.streams.core.brokers import Message
-from idunno.plugins.connectors.redis import broker, reader
+from idunno.plugins.connectors.redis import reader, writer
 from idunno.plugins.connectors.redis.entries import message_of
 from tests.cluster.harness import free_ports
 from tests.connectors.brokers.support import PASSWORD, Redis, make_certificate, proxy, spec, take, values
@@ -63,7 +63,7 @@ def test_the_pending_entries_of_another_program_come_first_once_it_has_stopped(c
     for name in "baba":
         redis.client.xreadgroup("g", name, {topic: ">"}, count=1)
     with pytest.raises(Unavailable, match="the consumer 'a' has used the group"):
-        broker.consumer(spec(redis.url(topic)), 1)
+        reader.Reader(spec(redis.url(topic)), 1)
     monkeypatch.setattr(reader, "ABANDONED_S", 0)
     consumer = clients.consumer(redis.url(topic))
     assert numbers(take(consumer, 5)) == [0, 1, 2, 3, 4]
@@ -164,7 +164,7 @@ def test_passwords_and_tls_work_and_their_failures_are_told_apart(clients, tmp_p
 
     def refused(url, text):
         with pytest.raises((Unavailable, InvalidArgument), match=text) as error:
-            broker.producer(url)
+            writer.Writer(url)
         assert "horse" not in str(error.value)
 
     with Redis(tmp_path, "--requirepass", PASSWORD, *tls, *user) as redis:

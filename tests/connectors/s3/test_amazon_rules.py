@@ -37,10 +37,10 @@ async def test_results_have_checksums_only_for_a_bucket_that_demands_them(aws, h
 async def test_a_backup_goes_to_a_locked_bucket_in_another_region(aws, tmp_path):
     aws.has_object_lock, aws.regions["vault"] = True, "eu-north-1"
     (tmp_path / "snapshot").write_bytes(LARGE)
-    archive = backups.open_objects("s3://vault/b")
+    archive = backups.Prefix("s3://vault/b")
     await asyncio.gather(*(archive.write(f"blocks/{n}", bytes([n])) for n in range(8)))
     await archive.write("snapshot", tmp_path / "snapshot")
-    archive, copy = backups.open_objects("s3://vault/b"), io.BytesIO()
+    archive, copy = backups.Prefix("s3://vault/b"), io.BytesIO()
     await archive.download("snapshot", copy)
     assert copy.getvalue() == LARGE
     assert [await archive.read(key, size) async for key, size in archive.sizes("blocks")] == [
@@ -126,7 +126,7 @@ async def test_credentials_are_renewed_and_a_failure_names_their_source(aws, mon
     monkeypatch.setattr(temporary_credentials, "REUSE_S", 0)
     monkeypatch.setenv("AWS_CONTAINER_AUTHORIZATION_TOKEN", "hidden")
     aws.container_token, aws.lifetime_s = "hidden", 3600
-    archive = backups.open_objects("s3://lake/b")
+    archive = backups.Prefix("s3://lake/b")
     await archive.write("first", b"")
     later = datetime.now(UTC) + timedelta(seconds=3590)
     aws.lifetime_s = 7200

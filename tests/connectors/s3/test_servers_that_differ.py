@@ -64,7 +64,7 @@ async def test_every_kind_of_request_is_repeated_after_a_transient_code(
     assert await read("s3://lake/customers/") == TABLE
     (tmp_path / "staged").write_bytes(LARGE)
     await open_bucket("s3://lake/out").upload(io.BytesIO(LARGE), None)
-    await backups.open_objects("s3://lake").write("backup", tmp_path / "staged")
+    await backups.Prefix("s3://lake").write("backup", tmp_path / "staged")
     await store.publish("s3://lake/", "part", "staged", ABSENT)
     await store.delete("s3://lake/", [await store.stat("s3://lake/", "customers/a.csv")])
     assert aws.objects == dict.fromkeys(("lake/out", "lake/backup", "lake/part"), LARGE)
@@ -124,7 +124,7 @@ async def test_an_odd_header_is_read_with_the_same_identity(aws, odd_header, mon
         aws.container_token = "token"
         (tmp_path / "token").write_text("token")
         monkeypatch.setenv("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", str(tmp_path / "token"))
-    await backups.open_objects("s3://lake").download("customers/a.csv", copy := io.BytesIO())
+    await backups.Prefix("s3://lake").download("customers/a.csv", copy := io.BytesIO())
     assert await read() == copy.getvalue() == TABLE
     assert all(signer.startswith("container" if role else seaweed.KEY) for signer in aws.signers)
 
