@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.base.errors import Conflict, InvalidArgument
+from idunno.base.errors import Conflict, Incompatible, InvalidArgument
 from idunno.base.ids import BlockId, NodeId
 from idunno.base.os_errors import is_dir
 from idunno.base.times import iso_time
@@ -295,7 +295,14 @@ async def check_gone(survey: Survey) -> None:
 
     cluster = survey.report.cluster
     ca_pem = load_secrets(survey.survivors[0].directory).ca_pem
-    running, _ = await ask_all(others, ask, at_once=CALLS_AT_ONCE)  # the rest are gone, as expected
+    running, errors = await ask_all(others, ask, at_once=CALLS_AT_ONCE)
+    for node_id, error in errors.items():
+        if isinstance(error, Incompatible):  # any other error means that the node is gone, as expected
+            node = others[node_id]
+            raise Conflict(
+                f"a node of another release is running at {node.address}, the address of {node.name}, so this "
+                "cluster may still be alive: stop that node, and specify its directory as well"
+            )
     for node_id, response in running.items():
         node = others[node_id]
         if response.cluster == cluster and node.node in given:

@@ -7,11 +7,12 @@ import os
 import shutil
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
 
-from idunno.base.errors import Conflict, Corrupt, IdunnoError, InvalidArgument
+from idunno.base.errors import Conflict, Corrupt, IdunnoError, Incompatible, InvalidArgument
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.commands import AddToken, BeginPut, SetPresence
 from idunno.coordinator.state_machine.schema.records import (
@@ -63,6 +64,12 @@ def five(tmp_path: Path) -> Remains:
     old.append([0, 1, 2, 3], [(2, b""), (2, put_small("tiny", b"small content"))])
     old.append([3], [(2, entry(SetPresence(old.ids[0], "failed", 0, "it is silent"), role="node", at_s=60))])
     return old
+
+
+def test_a_node_of_a_refused_release_does_not_count_as_gone(five: Remains, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("idunno.node.admin.recover.connect_tcp", AsyncMock(side_effect=Incompatible("too old")))
+    with pytest.raises(Conflict, match="another release"):
+        recover(five.directories[3:], yes)
 
 
 def test_the_newest_log_counts_and_what_is_lost_is_shown_before_anything_is_done(five: Remains) -> None:
