@@ -311,7 +311,8 @@ class Connection:
         if greeting.is_too_old and self._link is not None:
             self._why = Incompatible(
                 f"node {self.label} runs a release before {OLDEST_PEER}: upgrade all nodes to {OLDEST_PEER} first, "
-                "or stop them all before you start them with this release; see `idunno docs upgrade`"
+                "or stop them all before you start them with this release (a local cluster: `idunno down`, then "
+                "`idunno up`); see `idunno docs upgrade`"
             )
             self._link.close()
         self._ready.set()

@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, Unavailable
+from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, Incompatible, Unavailable
 from idunno.base.ids import NodeId
 from idunno.coordinator.api import MEMBERS, STATUS, UPGRADE, Member, Members, Status, StatusResponse, Upgrade
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
@@ -74,6 +74,8 @@ async def until_ready(
             while True:
                 _check_running(processes)
                 seen = [await view_of(node) for node in nodes]  # in turn, since each one asks the scheduler
+                if refusal := next((one for one in seen if isinstance(one, Incompatible)), None):
+                    raise refusal  # the node was started from another release, and waiting does not help
                 responses = [response for response in seen if isinstance(response, NodeView)]
                 if left := [node for node in nodes if has_left(node)] or _left(ids, responses):
                     for node in left:

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from idunno.base.errors import Conflict, DeadlineExceeded, InvalidArgument, Unavailable
+from idunno.base.errors import Conflict, DeadlineExceeded, Incompatible, InvalidArgument, Unavailable
 from idunno.base.ids import NodeId
 from idunno.coordinator.api import STATUS, UPGRADE, Member, StatusResponse, Succession, UpgradeResponse
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
@@ -273,6 +273,16 @@ def test_a_node_that_ends_because_it_left_is_no_failed_start(tmp_path: Path, mon
     monkeypatch.setattr(readiness, "view_of", look)
     found = asyncio.run(readiness.until_ready(nodes, dict(processes)))  # type: ignore[arg-type]
     assert ([member.name for member in found[0]], found[3]) == (["n1"], ["n2"])
+
+
+def test_a_running_node_of_a_refused_release_is_not_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def look(node: Path) -> Incompatible:
+        return Incompatible("too old")
+
+    monkeypatch.setattr(readiness, "view_of", look)
+    write_identity(tmp_path, Identity(1, "ab" * 16, NodeId(f"{1:016x}")))
+    with pytest.raises(Incompatible):
+        asyncio.run(readiness.until_ready([tmp_path], {}, timeout_s=5))
 
 
 def test_a_node_that_has_left_is_not_started(up: Callable[[], dict[str, Any]], tmp_path: Path) -> None:
