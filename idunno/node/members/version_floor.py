@@ -44,7 +44,8 @@ async def reach_floor(coordinator: Coordinator, peers: PeerPool, members: Callab
                 log.info("state machine version raised", extra={"version": command.version})
                 await coordinator.read(STEP_S)
         except IdunnoError as error:
-            attempts.failed(error, passes=not isinstance(error, REFUSALS))
+            # This node may only have lagged. Then an old member is no reason to stop.
+            attempts.failed(error, passes=not (isinstance(error, REFUSALS) and coordinator.is_below_floor))
             log.info("this node waits for its cluster", extra={"error": str(error)})
 
 

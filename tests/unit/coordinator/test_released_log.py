@@ -3,12 +3,14 @@ from __future__ import annotations
 
 import lzma
 from collections import Counter
+from contextlib import nullcontext
 from pathlib import Path
+from unittest.mock import Mock
 
 import msgspec
 import pytest
 
-from idunno.base.errors import NoQuorum
+from idunno.base.errors import Incompatible, NoQuorum
 from idunno.base.ids import Index
 from idunno.consensus.core.voters import names_voters
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
@@ -130,6 +132,20 @@ async def test_a_node_raises_the_version_of_each_log_to_the_floor_and_commands_w
     assert len(cluster.log) == entries + is_older
     assert machine_from(snapshot_of(coordinator.machine)).roster.machine_version == STATE_MACHINE_VERSION_FLOOR
     await coordinator.propose(c.TakeDigest(), actor=SYSTEM, timeout_s=1)
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("has_only_lagged", [False, True])
+async def test_an_old_member_stops_a_node_only_while_the_version_is_below_the_floor(has_only_lagged) -> None:
+    coordinator = Mock(is_below_floor=True)
+
+    def refuse(member, timeout_s):
+        coordinator.is_below_floor = not has_only_lagged
+        raise Incompatible("too old")
+
+    with nullcontext() if has_only_lagged else pytest.raises(Incompatible):
+        await reach_floor(coordinator, Mock(separate=refuse), lambda: [Mock(node=N1)])
+    coordinator.propose.assert_not_called()
 
 
 def test_that_log_has_every_command_of_its_release_done_and_refused() -> None:
