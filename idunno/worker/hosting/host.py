@@ -168,7 +168,7 @@ class ModelHost:
         may_evict = must_load or not self.version.sleep_after_s
         wake = self._recovery.wake if may_evict else self._recovery.wake_if_it_fits
         await asyncio.wait([self._tasks.begin_once("wake", wake)])  # the supervisor handles a failure
-        return self.is_serving if may_evict else self.state == "ready"
+        return self.is_serving if may_evict else self.version.state == "ready"
 
     def restore(self) -> None:
         """Load it in the background, after it has made way for a version that did not take over."""
