@@ -29,7 +29,7 @@ class Reason(enum.Enum):
     """`{}` stands for the detail. The first one that matches a stored sentence is its reason."""
 
     LOAD_CRASHED = "made-up queries cannot be run: the first process that loaded the model died"
-    REJECTED = "made-up queries cannot be run: the model rejected a batch of 1: {}"
+    REJECTED = "made-up queries cannot be run: the model rejected a batch of {}"  # its size, ": " and why
     UNTRIED = "made-up queries cannot be run: {}"
     INCONCLUSIVE = "the check was inconclusive: {}"
     PASSED = "rows have the same outputs alone and together"
@@ -51,7 +51,7 @@ class Reason(enum.Enum):
 
 _SHOWN: Final = {
     Reason.LOAD_CRASHED: "synthetic rows cannot be run: the first process that loaded the model died",
-    Reason.REJECTED: "synthetic rows cannot be run: the model rejected a batch of 1: {}",
+    Reason.REJECTED: "synthetic rows cannot be run: the model rejected a batch of {}",
     Reason.UNTRIED: "synthetic rows cannot be run: {}",
     Reason.SORTS: "the place of the output of a row changes with the other rows of a batch",
     Reason.INTERACT: "{} of a row changes with the other rows of a batch",
@@ -108,6 +108,11 @@ class BatchPolicy(msgspec.Struct, frozen=True, gc=False):
     def is_untried(self) -> bool:
         """Whether the model failed all synthetic rows at load. Real rows may succeed."""
         return self.reason in (Reason.REJECTED, Reason.UNTRIED, Reason.LOAD_CRASHED)
+
+    @property
+    def rejection(self) -> str:
+        """The model's reason if it has rejected the synthetic rows, or ""."""
+        return self.detail.partition(": ")[2] if self.reason is Reason.REJECTED else ""
 
     @property
     def rows_interact(self) -> bool:

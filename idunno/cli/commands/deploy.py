@@ -39,7 +39,6 @@ from idunno.cli.common.running import LossPrompt, connect, note, result, usage, 
 from idunno.cli.common.wait_reason import WaitReason
 from idunno.cli.common.web_urls import WebUrls, web_urls
 from idunno.features.canary.cli import NO_RULE, check_rule
-from idunno.models.batching import Reason
 
 if TYPE_CHECKING:
     from idunno.cli.common.bar import Bar
@@ -442,9 +441,7 @@ def _untried(info: ModelInfo, signature: Signature) -> str:
     policy = signature.batching
     if not policy.is_untried:
         return ""
-    why = "the first process that loaded the model died" if policy.reason is Reason.LOAD_CRASHED else policy.detail
-    reason = policy.detail if policy.reason is Reason.REJECTED else ""
-    prefix = ""
+    prefix, reason = "", policy.rejection
     if any(error in reason for error in _ERRORS_OF_THE_MODEL):
         prefix = "warning: "
         what = f"it fails with an error that is seldom due to the input, so it may fail on every row ({reason})"
@@ -453,7 +450,7 @@ def _untried(info: ModelInfo, signature: Signature) -> str:
     elif reason:
         what = f"it rejects synthetic inputs, as is usual for a model of categories or ids ({reason})"
     else:
-        what = f"synthetic inputs gave no output ({why})"
+        what = f"synthetic inputs gave no output ({policy.explanation.partition(': ')[2]})"
     back = f"; `idunno rollback {info.model}` goes back" if info.version > 1 else ""
     return (
         f"{prefix}version {info.version} is untested: {what}. Test it with `idunno predict {info.model}`, or set "

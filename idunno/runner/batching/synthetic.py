@@ -69,8 +69,8 @@ def check_synthetic(signature: Signature, check: Check) -> BatchPolicy:
         except ModelFailed as error:
             if not failure:
                 failure = str(error)
-                if type(error) is BatchRejected and error.count == 1:
-                    reason, failure = Reason.REJECTED, error.reason
+                if type(error) is BatchRejected:
+                    reason, failure = Reason.REJECTED, f"{error.count}: {error.reason}"
     return without_check(signature, reason, failure[:FAILURE_CHARACTERS_MAX])
 
 

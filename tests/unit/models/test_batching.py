@@ -12,6 +12,7 @@ BARE = Signature("onnx", (), (TensorSpec("y", "float32", (None, None), 0),))
 STORED = {
     "made-up queries cannot be run: the first process that loaded the model died": Reason.LOAD_CRASHED,
     "made-up queries cannot be run: KeyError: '{x}'": Reason.UNTRIED,
+    "made-up queries cannot be run: the model rejected a batch of 4: no": Reason.REJECTED,
     "the check was inconclusive: all outputs so far are equal": Reason.INCONCLUSIVE,
     "rows have the same outputs alone and together": Reason.PASSED,
     "rows have the same outputs alone and together, apart from random fields": Reason.PASSED_WITH_RANDOM,
@@ -29,6 +30,7 @@ STORED = {
 def test_a_released_sentence_has_its_reason_and_is_stored_unchanged(why, reason):
     signature = Signature("onnx", (), (), batched=False, why=why)
     assert signature.batching.reason is reason
+    assert signature.batching.rejection == ("no" if reason is Reason.REJECTED else "")
     assert signature.with_batching(signature.batching) == signature
 
 
