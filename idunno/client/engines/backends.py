@@ -15,7 +15,7 @@ from typing import IO, TYPE_CHECKING, Any, Protocol
 
 import msgspec
 
-from idunno.base.causes.cause import Cause, Why
+from idunno.base.causes.cause import Why
 from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, ModelFailed, NotFound, TooLarge
 from idunno.client.connection.base import TRANSFER_S
 from idunno.client.engines.requests import Plan, send
@@ -174,5 +174,5 @@ def _hosts() -> Any:
 def predictor_error(error: IdunnoError, *, wants_search: bool) -> IdunnoError:
     """The error of a predictor's request. A rejected batch that names no row counts
     as too large, so that its halves are searched."""
-    is_unsearched = wants_search and error.cause == Cause(Why.BATCH_REJECTED)
+    is_unsearched = wants_search and not error.bad_row and error.cause.kind in (Why.BATCH_REJECTED, Why.ENVIRONMENT)
     return TooLarge(str(error)) if is_unsearched else error
