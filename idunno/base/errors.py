@@ -30,9 +30,9 @@ class IdunnoError(Exception):
         """The error of a request of several rows, which has failed for this one."""
         return cls(f"row {row}: {reason}").because(kind, row, reason)
 
-    def because(self, kind: str, row: int = -1, reason: str = "") -> Self:
+    def because(self, kind: str, row: int = -1, reason: str = "", response: str = "") -> Self:
         """This error, with a Cause of these fields."""
-        self.cause = Cause(kind, row, reason)
+        self.cause = Cause(kind, row, reason, response)
         return self
 
     @property
@@ -275,7 +275,7 @@ def from_code(code: str, text: str, cause: Cause = NO_CAUSE) -> IdunnoError:
 
 def received(code: str, text: str, cause: Cause | None) -> IdunnoError:
     """The error in a message that a peer of 0.8.0 may have written."""
-    return from_code(code, text, cause or previous_release.cause_in(code, text))
+    return from_code(code, text, cause.shortened() if cause else previous_release.cause_in(code, text))
 
 
 def kind_of(error: BaseException) -> str:

@@ -192,7 +192,7 @@ def active(members: Iterable[Member]) -> dict[NodeId, Member]:
 
 class MembersResponse(msgspec.Struct, frozen=True):
     members: list[Member]
-    has_releases: bool = False  # False: each `version` is what its node calls itself (base/compat.py)
+    has_releases: bool = False  # always set, for clients of 0.8.0: each `version` is the number of a release
 
 
 class MemberEvent(msgspec.Struct, AsDataclass, frozen=True):

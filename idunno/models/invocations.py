@@ -1,5 +1,5 @@
 # How the outcome of a request to MLflow's /invocations travels from the model's process to the
-# gateway: a response as one output, and an error as a message with its status and code.
+# gateway: a response as one output, and an error with its status and code in its cause.
 from __future__ import annotations
 
 import re
@@ -7,9 +7,10 @@ from typing import Final
 
 import msgspec
 
+from idunno.base.errors import IdunnoError
 from idunno.models import options
 
-_ERROR: Final = re.compile(r"MLflow responds (\d{3}) ?([A-Z_]*): ")
+_PREFIX: Final = "MLflow responds {}: "  # a gateway of 0.8.0 reads the response from it
 
 
 def encode_options(content_type: str) -> bytes:
@@ -28,11 +29,13 @@ def decode_response(output: bytes) -> bytes:
     return output[1:-1] if output.startswith(b"[") else msgspec.json.decode(output, type=str).encode()
 
 
-def encode_error(status: int, code: str, message: str) -> str:
-    return f"MLflow responds {f'{status} {code}'.strip()}: {message}"
+def encode_error(cls: type[IdunnoError], status: int, code: str, message: str, kind: str = "") -> IdunnoError:
+    response = f"{status} {code}".strip()
+    return cls(_PREFIX.format(response) + message).because(kind, response=response)
 
 
-def decode_error(text: str) -> tuple[int, str, str] | None:
+def decode_error(error: IdunnoError) -> tuple[int, str, str] | None:
     """Status, code and message. None: the error is not MLflow's."""
-    found = _ERROR.search(text)
-    return None if found is None else (int(found[1]), found[2], text[: found.start()] + text[found.end() :])
+    if (found := re.fullmatch(r"(\d{3}) ?([A-Z_]*)", error.cause.response)) is None:
+        return None
+    return int(found[1]), found[2], str(error).replace(_PREFIX.format(found[0]), "", 1)

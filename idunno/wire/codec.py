@@ -98,11 +98,10 @@ def encode_request(
 def encode_error(error: IdunnoError) -> bytes:
     # A lone surrogate in a name must not break the response.
     text = str(error).encode("utf-8", "replace").decode()
-    return encode(ErrorHead(error.code, text[:_ERROR_TEXT_MAX], error.cause.shortened(_ERROR_TEXT_MAX)))
+    return encode(ErrorHead(error.code, text[:_ERROR_TEXT_MAX], error.cause.shortened()))
 
 
 def decode_error(data: bytes) -> IdunnoError:
     """The error that the other side raised. Raises DecodeError."""
     head = decode(data, ErrorHead)
-    cause = head.cause and head.cause.shortened(_ERROR_TEXT_MAX)
-    return received(head.code[:_ERROR_TEXT_MAX], head.text[:_ERROR_TEXT_MAX], cause)
+    return received(head.code[:_ERROR_TEXT_MAX], head.text[:_ERROR_TEXT_MAX], head.cause)

@@ -31,10 +31,12 @@ class Cause(NamedTuple):
     kind: str = ""  # a Why
     row: int = -1  # the position of the row that is to blame, if one is
     reason: str = ""  # only to be shown: what is wrong with that row
+    response: str = ""  # the status and error code with which MLflow's own code has responded, as in "400 BAD_REQUEST"
 
-    def shortened(self, characters_max: int) -> Cause:
+    def shortened(self, characters_max: int = 4_096) -> Cause:
         """Bounded, and without lone surrogates, which no encoder takes."""
-        return Cause(self.kind[:64], self.row, self.reason[:characters_max].encode(errors="replace").decode())
+        reason = self.reason[:characters_max].encode(errors="replace").decode()
+        return Cause(self.kind[:64], min(self.row, 10**9), reason, self.response[:64])
 
 
 NO_CAUSE: Final = Cause()

@@ -25,5 +25,7 @@ def cause_in(code: str, text: str) -> Cause:
         kind = Why.ENVIRONMENT
     elif code in _SIGNS and re.search(_SIGNS[code][1], text):
         kind = _SIGNS[code][0]
+    if responded := re.match(r"MLflow responds (\d{3} ?[A-Z_]*): ", text):
+        return Cause(kind, response=responded[1])
     named = re.match(r"row (\d{1,9}): (.*)", text, re.DOTALL)
     return Cause(kind, int(named[1]), named[2]) if named else Cause(kind)

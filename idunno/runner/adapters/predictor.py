@@ -14,7 +14,7 @@ from typing import Any, Final
 import msgspec
 import numpy as np
 
-from idunno.base.errors import InvalidArgument, ModelFailed
+from idunno.base.errors import InvalidArgument, ModelFailed, kind_of
 from idunno.inputs.common.rows import Array
 from idunno.inputs.tables.frames import Frame
 from idunno.inputs.tensors.feeds import Group, origin_of
@@ -249,13 +249,14 @@ class PredictorModel(Model):
             found = self.predictor.invoke(call.file, call.body["content_type"], _keywords(context))
         except (Exception, SystemExit) as error:
             self.on_error(error)
-            raise ModelFailed(encode_error(500, "INTERNAL_ERROR", reason(error, self._folder))) from error
+            why = reason(error, self._folder)
+            raise encode_error(ModelFailed, 500, "INTERNAL_ERROR", why, kind_of(error)) from error
         if found.cause is not None:
             self.on_error(found.cause)
-            text = encode_error(found.status, found.error_code, reason(found.cause, self._folder))
-            raise ModelFailed(text) from found.cause
+            why = reason(found.cause, self._folder)
+            raise encode_error(ModelFailed, found.status, found.error_code, why, kind_of(found.cause))
         if found.status != 200:
-            raise InvalidArgument(encode_error(found.status, found.error_code, found.text))
+            raise encode_error(InvalidArgument, found.status, found.error_code, found.text)
         declared = (parameter.name for parameter in context.signature.parameters)
         return Reply(found.text, parameters.ignored_note(declared, (*call.body["offered"], *found.parameters)))
 

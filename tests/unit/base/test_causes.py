@@ -8,9 +8,11 @@ import pytest
 from idunno.base.causes.cause import NO_CAUSE, Cause, Why
 from idunno.base.causes.previous_release import cause_in
 from idunno.base.causes.stored_records import cause_to_store
-from idunno.base.errors import InternalError, ModelFailed, NoQuorum, from_code, kind_of, quorum_lost
+from idunno.base.errors import InternalError, ModelFailed, NoQuorum, TooLarge, from_code, kind_of, quorum_lost
 from idunno.base.version import REPLACED
+from idunno.client.engines.backends import predictor_error
 from idunno.gateway.inference.core.request import RequestTimedOut
+from idunno.models import invocations
 from idunno.runner.interface.model import BatchRejected
 from idunno.wire.codec import decode, decode_error, encode, encode_error
 
@@ -18,6 +20,7 @@ ERRORS = [
     ModelFailed.of_row(3, "no"),
     ModelFailed.of_row(3, "ImportError: no", Why.ENVIRONMENT),
     BatchRejected(300, "no"),
+    invocations.encode_error(ModelFailed, 500, "INTERNAL_ERROR", "OSError: no", Why.ENVIRONMENT),
     quorum_lost("no leader is known"),
     RequestTimedOut("the request timed out waiting for model m"),
     InternalError(f"restart node n1: {REPLACED}").because(Why.RELEASE_REPLACED),
@@ -75,6 +78,13 @@ def test_an_exception_is_classified_where_it_is_caught(exception, kind):
     report = ModelFailed("OSError: other words")
     report.__cause__ = exception
     assert kind_of(exception) == kind_of(report) == kind
+
+
+@pytest.mark.parametrize("exception", [ValueError("no"), RuntimeError("no")])
+def test_a_predictor_halves_a_rejected_batch_whatever_the_model_has_raised(exception):
+    assert isinstance(predictor_error(BatchRejected(300, "no").due_to(exception), wants_search=True), TooLarge)
+    of_row = ModelFailed.of_row(3, "no", kind_of(exception))
+    assert predictor_error(of_row, wants_search=True) is of_row
 
 
 def test_a_record_gets_a_cause_only_if_all_nodes_read_it():

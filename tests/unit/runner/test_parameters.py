@@ -7,6 +7,7 @@ import json
 import pytest
 from msgspec.structs import replace
 
+from idunno.base.causes.cause import Why
 from idunno.ipc.inference import BodyRequest
 from idunno.models import invocations
 from idunno.models.kinds.interface import Invoked
@@ -48,11 +49,14 @@ def test_each_invocation_has_its_own_outcome(serve):  # noqa: F811
     def invoke(content, content_type, params):
         if content == b"bad":
             return Invoked(400, "generic", "BAD_REQUEST", KeyError("x"))
+        if content == b"down":
+            raise ConnectionError
         return Invoked(200, json.dumps([content.decode(), content_type, params]), parameters=("k", "z"))
 
     model = serve(CODE).child.model()
     model.inner.predictor = dataclasses.replace(model.inner.predictor, invoke=invoke)
-    bad, good = ask(model, b"bad", b"good", invocation="text/csv", offered={"k": "5"})
-    assert invocations.decode_error(str(bad)) == (400, "BAD_REQUEST", "KeyError: 'x'")
+    bad, down, good = ask(model, b"bad", b"down", b"good", invocation="text/csv", offered={"k": "5"})
+    assert invocations.decode_error(bad) == (400, "BAD_REQUEST", "KeyError: 'x'")
+    assert (bad.cause.kind, down.cause.kind) == ("", Why.ENVIRONMENT)
     assert json.loads(invocations.decode_response(good.values[0])) == ["good", "text/csv", {"k": 5}]
     assert good.note.startswith("ignored the parameter z")

@@ -428,11 +428,11 @@ class Run:
                 stats.skipped += 1
 
     def _stage_error(self, error: IdunnoError, request: _StageRequest | None) -> IdunnoError:
-        application = self.plan.application
+        application, cause = self.plan.application, error.cause._replace(row=-1, reason="")  # the row is a stage's
         if application.trial:
             if request is None or not request.version:
                 return error
-            return from_code(error.code, f"canary version {request.version}: {error}")
+            return from_code(error.code, f"canary version {request.version}: {error}", cause)
         model = f" ({request.state.variant})" if request is not None else ""
         if request is not None and error.bad_row and error.bad_row[0] < len(request.indices) < self._rows:
             row, reason = error.bad_row
@@ -441,7 +441,7 @@ class Run:
         stages = self.plan.stages[1 : self._stage]
         if isinstance(error, (InvalidArgument, DecodeError)) and any(stage.mode != "choose" for stage in stages):
             return ModelFailed(text)  # the rejected input is not the client's
-        return from_code(error.code, text)
+        return from_code(error.code, text, cause)
 
     def _on_slo_timeout(self) -> None:
         self._timer, plan = None, self.plan

@@ -45,5 +45,6 @@ def hiding(hide: Callable[[str], str]) -> Iterator[None]:
 
 def hide_in_error(hide: Callable[[str], str], error: IdunnoError) -> None:
     """In place, since protocols tell errors apart by subclasses of their own."""
+    error.cause = error.cause._replace(reason=hide(error.cause.reason))
     if (text := hide(str(error))) != str(error):
-        error.args, error.cause = (text,), error.cause._replace(reason=hide(error.cause.reason))
+        error.args = (text,)

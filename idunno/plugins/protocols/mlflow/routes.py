@@ -95,7 +95,7 @@ def _serve(
 
 def _refuse(request: Request, error: IdunnoError) -> None:
     status = 400 if isinstance(error, ModelFailed) else error.http_status
-    status, code, message = invocations.decode_error(str(error)) or (
+    status, code, message = invocations.decode_error(error) or (
         (status, ERROR_CODES.get(status, "BAD_REQUEST"), str(error))
     )
     body = msgspec.json.encode({"error_code": code, "message": message}) if code else message.encode()

@@ -28,7 +28,7 @@ BATCH_TOKENS: Final = 32
 step, and on a CPU larger ones are hardly faster."""
 CHECKPOINTS: Final = 2
 """The copies of a slot's state that recurrent and sliding-window models keep, to reuse a prompt."""
-TEMPLATE_REFUSES: Final = "the model's chat template fails on this request: "
+TEMPLATE_REFUSES: Final = "template refuses"  # a kind of cause, which only this runtime acts on
 _ERRORS_ONLY: Final = 1
 
 
@@ -127,7 +127,9 @@ def _is_of_template(error: Exception) -> bool:
 
 def _refusal(error: Exception) -> ApiError:
     if _is_of_template(error):
-        return ApiError(f"{TEMPLATE_REFUSES}{without_trace(str(error))}")
+        why = without_trace(str(error))
+        refusal = ApiError(f"the model's chat template fails on this request: {why}")
+        return refusal.because(TEMPLATE_REFUSES, reason=" ".join(why.split()))
     return ApiError(f"the model refuses this request: {error}")
 
 

@@ -48,8 +48,8 @@ def _template_warnings(chat: Handler) -> list[str]:
     """llama.cpp's Jinja is stricter than the one for which templates are written. Other failures,
     such as of a model without tools, are no surprise."""
     failure = calls.run(chat, {**_TOOL_LOOP, "max_tokens": 1, COUNT_ONLY: True}).failure
-    if failure is None or not failure.message.startswith(TEMPLATE_REFUSES):
+    if failure is None or failure.cause is None or failure.cause.kind != TEMPLATE_REFUSES:
         return []
-    reason = failure.message.removeprefix(TEMPLATE_REFUSES)
+    reason = failure.cause.reason
     advice = "for tools, deploy a GGUF file with a corrected template"
     return [f"llama.cpp cannot run the model's chat template on a tool call and its result ({reason}): {advice}"]

@@ -112,11 +112,13 @@ async def test_an_mlflow_model_gets_the_body_of_an_invocation_as_it_came():
     assert models.headers["idunno-note"].startswith("ignored the parameter z")
     assert models.got == [("echo", options.Options(invocation="application/json"), json.dumps(body).encode())]
     assert models.ask("/version", protocol="mlflow:echo") == (200, b"3.1.0")
-    models.error = InvalidArgument(invocations.encode_error(400, "INVALID_PARAMETER_VALUE", "no"))
+    models.error = invocations.encode_error(InvalidArgument, 400, "INVALID_PARAMETER_VALUE", "no")
     assert models.ask("/models/echo/invocations", body) == (
         400,
         {"error_code": "INVALID_PARAMETER_VALUE", "message": "no"},
     )
+    models.error = InvalidArgument("MLflow responds 503 BUSY: in a model's own words")
+    assert models.ask("/models/echo/invocations", body)[0] == 400
 
 
 async def test_other_models_answer_invocations_too():
