@@ -43,6 +43,9 @@ NEVER = {
 PLUGGABLE = ("features",)
 LAYER_OF_FAMILY = {"runtimes": "runtimes", "protocols": "gateway", "connectors": "client"}
 """A family of plug-ins follows the rules of the package in whose process it runs."""
+INTERFACE_BUDGETS = [("runtimes", 210, 46), ("protocols", 340, 44), ("connectors", 290, 17)]
+"""Its lines, and the modules of the core that it imports. Before you raise one, see whether the
+code belongs into the family, or the job into the core."""
 LAYER_OF_PART = {
     "service": "node",
     "routes": "gateway",
@@ -51,7 +54,7 @@ LAYER_OF_PART = {
     "main": "client",
     "cli": "cli",
 }
-"""A part of a feature or a connector follows the rules of the package in whose process it runs.
+"""A part of a feature follows the rules of the package in whose process it runs.
 `api` and `core` are shared: every package outside ENGINE may import them."""
 ENGINE = {*ORDER[: ORDER.index("client")]} - {"runner"}
 """These import no feature. The others assemble a process, with the features' parts for it."""
@@ -87,6 +90,10 @@ NOT_IN_A_NODE = (
 )
 
 
+def is_ours(module: str) -> bool:
+    return module.partition(".")[0] == "idunno"
+
+
 def layer(module: str) -> str | None:
     """The package whose rules a module follows; None for shared parts and for other projects."""
     top, package, name, part, *_ = [*module.split("."), "", "", ""]
@@ -115,6 +122,39 @@ def test_the_engine_imports_no_feature() -> None:
     paths = [path for package in ENGINE for path in (TOP / package).rglob("*.py")]
     pluggable = tuple(f"idunno.{name}" for name in PLUGGABLE)
     assert [(path, module) for path in paths for module in imports(path) if module.startswith(pluggable)] == []
+
+
+@pytest.mark.parametrize("family", LAYER_OF_FAMILY)
+def test_a_plug_in_reaches_the_core_only_through_its_interface(family: str) -> None:
+    wrong = []
+    for path in (TOP / "plugins" / family).rglob("*.py"):
+        allowed = (f"idunno.plugins.{family}", *(["idunno.base."] if path.name == "registry.py" else []))
+        if "interface" not in path.relative_to(TOP).parts:
+            wrong += [(path, one) for one in imports(path) if is_ours(one) and not one.startswith(allowed)]
+    assert wrong == []
+
+
+@pytest.mark.parametrize(("family", "lines_max", "modules_max"), INTERFACE_BUDGETS)
+def test_an_interface_stays_small(family: str, lines_max: int, modules_max: int) -> None:
+    paths = list((TOP / "plugins" / family / "interface").glob("*.py"))
+    reached = {one for path in paths for one in imports(path) if is_ours(one)}
+    assert 0 < len({one for one in reached if not one.startswith(f"idunno.plugins.{family}")}) <= modules_max
+    assert sum(len(path.read_bytes().splitlines()) for path in paths) <= lines_max
+
+
+def test_the_core_reaches_a_plug_in_only_through_its_registry() -> None:
+    """Strings count too, since a module can be imported by its name. So do the other families."""
+    wrong = []
+    for path in TOP.rglob("*.py"):
+        named = {*imports(path), *re.findall(r"""["'](idunno\.plugins[\w.]*)""", path.read_text("utf-8"))}
+        for _, _, family, *rest in ([*one.split("."), ""] for one in named if one.startswith("idunno.plugins")):
+            if rest[:1] != ["registry"] and not (family and path.is_relative_to(TOP / "plugins" / family)):
+                wrong.append((path, family, rest))
+    assert wrong == []
+
+
+def test_no_module_is_named_for_compatibility() -> None:
+    assert [path for path in TOP.rglob("*.py") if re.search("compat|legacy", module_of(path))] == []
 
 
 def test_clients_use_only_promised_calls() -> None:
@@ -149,8 +189,7 @@ def test_folders_import_each_other_in_one_direction() -> None:
         own = unit(module_of(path))
         if path.parent != TOP:
             modules = (module for module in imports(path, types_too=False) if module.startswith("idunno."))
-            found = (unit(module) for module in modules if module.split(".")[2:] != ["compat"])  # for all its folders
-            needs[own].update(other for other in found if other != own)
+            needs[own].update(other for other in map(unit, modules) if other != own)
     assert list(TopologicalSorter(needs).static_order())  # raises CycleError, which names the cycle
 
 

@@ -21,6 +21,7 @@ def until_stopped(folder, name, send):
 def by_client(client, folder):
     def send(count):
         assert client.predict("double", [[count, 0]]).outputs == [2 * count]
+        assert client.predict("times", [count], params={"factor": 3}).outputs == [3 * count]
         name, content = f"{idunno.__version__}/{count}", str(count).encode() * 5_000
         client.put(content, name)
         client.get(name, back := Path(folder, f"back-{idunno.__version__}"))

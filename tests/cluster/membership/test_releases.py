@@ -25,6 +25,7 @@ OLDER_COMMIT = "e2d7df0b92ba45f2e80e6052129584cd559bb794"
 assert STATE_MACHINE_VERSION <= 12, "a new machine version: PREVIOUS is another one now"
 
 ROWS = 300 * max(1, (os.cpu_count() or 1) // 3)  # in proportion to the slots of a node
+STREAM = "def predict(batch: list):\n    return batch\n\ndef stream(row, *, times=1):\n    yield from [row] * times\n"
 MODEL = "import time\n\ndef predict(batch):\n    time.sleep(0.05)\n    return batch[:, 0] * 2\n"
 STAGES = {  # the first returns float32, which the second must get alike from both releases
     "double": (MODEL, 'type = "float32"\ncolumns = ["x", "z"]'),
@@ -97,6 +98,19 @@ def check_both_clients(cluster: Mixed, releases: list[str]) -> None:
         assert (found["nodes"], found["versions"]) == ("ok", "warning")
 
 
+def check_streams_across_releases(cluster: Mixed) -> None:
+    """The gateway is of one release, and the only worker that is not paused of the other."""
+    for gateway, worker in (("n1", "n3"), ("n3", "n1")):
+        with idunno.connect(cluster.directory / gateway) as client:
+            for name in {*cluster.names()} - {worker}:
+                client.pause(name)
+            assert list(client.stream("repeat", "a", params={"times": 3})) == ["a"] * 3
+            with pytest.raises(idunno.IdunnoError) as refused:
+                client.predict("double", [[1, 0], ["x", 0]])
+            assert refused.value.bad_row[0] == 1
+        on_all_nodes(cluster, "resume")
+
+
 def test_nodes_and_clients_of_the_previous_release_run_beside_this_one(tmp_path: Path) -> None:
     old = old_release(PREVIOUS_COMMIT)
     lake = tmp_path.resolve() / "lake"
@@ -114,7 +128,10 @@ def test_nodes_and_clients_of_the_previous_release_run_beside_this_one(tmp_path:
             cluster.directory / "n1"
         ) as client:  # the old node must be able to read this deploy in the log
             client.deploy("double", tmp_path / "double.py", workers=3, must_answer=True)
+            (tmp_path / "repeat.py").write_text(STREAM)
+            client.deploy("repeat", tmp_path / "repeat.py", workers=3)
         check_both_clients(cluster, [VERSION, VERSION, PREVIOUS])
+        check_streams_across_releases(cluster)
         cluster.restart("n2", old)  # and back
         cluster.led_by(["n2", "n3"], TOP)
         check_both_clients(cluster, [VERSION, PREVIOUS, PREVIOUS])

@@ -15,6 +15,9 @@ pytestmark = [pytest.mark.cluster, pytest.mark.lengthy]
 
 def test_no_request_fails_while_the_nodes_are_upgraded_in_turn(tmp_path, record_property):
     (tmp_path / "double.py").write_text("def predict(batch):\n    return batch[:, 0] * 2\n")
+    (tmp_path / "times.py").write_text(
+        "def predict(batch: list, *, factor=1):\n    return [factor * x for x in batch]\n"
+    )
     senders = (PREVIOUS, VERSION, "http")
 
     def sent():
@@ -36,7 +39,8 @@ def test_no_request_fails_while_the_nodes_are_upgraded_in_turn(tmp_path, record_
         for name, address in zip(cluster.names(), addresses, strict=True):
             cluster.configure(name, http=address, unready_s=1)
         cluster.restart_all(cluster.old)
-        cluster.old_command("deploy", "double", str(tmp_path / "double.py"), "--workers", "2")
+        for name in ("double", "times"):
+            cluster.old_command("deploy", name, str(tmp_path / f"{name}.py"), "--workers", "2")
         with idunno.connect(cluster.directory) as client:
             loads = [
                 pool.submit(cluster.old_call, steady_load.by_client, tmp_path),
