@@ -23,7 +23,7 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.descriptors import sync_directory
-from idunno.base.errors import Conflict, DiskFailed, IdunnoError, InvalidArgument
+from idunno.base.errors import Conflict, DiskFailed, IdunnoError, Incompatible, InvalidArgument
 from idunno.base.os_errors import exists, is_dir
 from idunno.coordinator.api import Member
 from idunno.models.hosted.needs import NO_LABELS, checked_labels
@@ -403,14 +403,16 @@ def stop_nodes(nodes: list[Path]) -> NodeStops:
 async def stop_state(node: Path) -> StopState:
     try:
         return await ask(node, STOP_STATE, Empty(), ASK_S)
-    except IdunnoError:  # it hangs, is about to exit, or is of a release that does not wait for apps
+    except Incompatible:  # it cannot be asked, but its apps may be saving their data
+        return StopState(has_apps=True, left_s=_stop_s(node))
+    except IdunnoError:  # it hangs, or is about to exit
         return StopState(has_apps=False, left_s=0.0)
 
 
 async def _until_stopped(running: dict[Path, int]) -> dict[Path, int]:
     """Returns the nodes that are late. Only one that reports its stop gets the time for apps."""
     clock = asyncio.get_running_loop().time
-    usual_end_s = clock() + max(map(_stop_without_apps_s, running), default=0)
+    usual_end_s = clock() + max((_stop_s(node, with_apps=False) for node in running), default=0)
     reported_ends_s: dict[Path, float] = {}
 
     async def ask_for_end(node: Path) -> None:
@@ -424,9 +426,10 @@ async def _until_stopped(running: dict[Path, int]) -> dict[Path, int]:
     return running
 
 
-def _stop_without_apps_s(node: Path) -> int:
+def _stop_s(node: Path, *, with_apps: bool = True) -> int:
     try:
-        return replace(load_config(node), app_stop_s=0).stop_s
+        config = load_config(node)
+        return (config if with_apps else replace(config, app_stop_s=0)).stop_s
     except InvalidArgument:  # the file was edited while the node ran, which must not keep it from being stopped
         return STOP_S
 

@@ -285,6 +285,18 @@ def test_a_running_node_of_a_refused_release_is_not_waited_for(tmp_path: Path, m
         asyncio.run(readiness.until_ready([tmp_path], {}, timeout_s=5))
 
 
+def test_a_node_of_a_refused_release_gets_the_time_to_stop_its_apps(
+    up: Callable[[], dict[str, Any]], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def ask(*_: object) -> None:
+        raise Incompatible("too old")
+
+    up()
+    monkeypatch.setattr(up_and_down, "ask", ask)
+    (node,) = tmp_path.rglob("n1")
+    assert asyncio.run(up_and_down.stop_state(node)).left_s == load_config(node).stop_s
+
+
 def test_a_node_that_has_left_is_not_started(up: Callable[[], dict[str, Any]], tmp_path: Path) -> None:
     up()
     for name in ("n3", "n1", "n2"):
