@@ -293,13 +293,13 @@ class StatusResponse(msgspec.Struct, AsDataclass, frozen=True):
     # files (with old versions and the trash) | jobs | models | other -> the bytes of one copy
     stored_bytes: dict[str, int] = {}
     # What is under way or away, so that `status --check` does not pass yet.
-    unsettled: list[str] | None = None
+    unsettled: list[str] = []
     # By node that has started in the last hour: the models that it has set up, but could not call.
     uncalled: dict[str, list[str]] = {}
     models_stopped: int = 0  # how many of the "undeployed" in `models` are stopped
-    # As `stored_bytes`, but shared content counts once: in all, and in models. None before 0.8.0.
-    unique_bytes: int | None = None
-    unique_model_bytes: int | None = None
+    # As `stored_bytes`, but shared content counts once: in all, and in models.
+    unique_bytes: int = 0
+    unique_model_bytes: int = 0
 
 
 class UpgradeNode(msgspec.Struct, AsDataclass, frozen=True):

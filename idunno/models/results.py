@@ -3,8 +3,8 @@
 # Rule 1: the file is MAGIC and a series of blocks, each a length (4 bytes, little-endian) and that
 #         many bytes of MessagePack. A file without MAGIC has JSON Lines.
 # Rule 2: a model's process writes it, so readers trust none of it.
-# Rule 3: nodes convert it for clients of earlier releases, so this module needs neither numpy nor
-#         pyarrow.
+# Rule 3: nodes convert it for callers that read only JSON Lines, so this module needs neither
+#         numpy nor pyarrow.
 from __future__ import annotations
 
 import math

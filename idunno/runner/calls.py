@@ -160,7 +160,7 @@ def _decoded(decode: Callable[[Bytes], Any], data: Bytes) -> Any:
 
 def _why_no_stream(signature: Signature, rows: int) -> str:
     if signature.stepwise:
-        return "a node of an earlier release cannot stream from this model: ask another"
+        return "this node does not know yet how the model streams: try again"
     if not signature.streams:
         return "the model does not stream: it has no `stream` generator"
     return "" if rows == 1 else f"a stream takes one input, but the request has {rows}"

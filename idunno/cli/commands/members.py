@@ -149,9 +149,7 @@ def _with_own_address(response: StatusResponse) -> StatusResponse:
 
 def _obstacles(response: StatusResponse) -> str:
     """Why the check fails; "" if it passes."""
-    return "; ".join(
-        [*(entry.title for entry in response.attention if entry.level == "now"), *(response.unsettled or ())]
-    )
+    return "; ".join([*(entry.title for entry in response.attention if entry.level == "now"), *response.unsettled])
 
 
 def _await_status(wait_s: float) -> StatusResponse:
@@ -175,12 +173,9 @@ def _await_status(wait_s: float) -> StatusResponse:
 
 def _stored(response: StatusResponse) -> str:
     """Only models have a total of their own in which shared content counts once."""
-    by_kind = dict(response.stored_bytes)
-    if response.unique_model_bytes is not None:
-        by_kind["models"] = response.unique_model_bytes
+    by_kind = response.stored_bytes | {"models": response.unique_model_bytes}
     parts = ", ".join(f"{kind} {render.size(size)}" for kind, size in by_kind.items() if size)
-    summed = sum(by_kind.values())
-    total = summed if response.unique_bytes is None else response.unique_bytes
+    summed, total = sum(by_kind.values()), response.unique_bytes
     if total < summed:
         parts += f", less {render.size(summed - total)} of duplicates"
     return render.size(total) + (parts and f": {parts}")

@@ -31,8 +31,6 @@ def of_model(
 ) -> Iterator[str]:
     name, serving = stored.settings.model, stored.settings.version
     tried = rollout.variants()[-1] if rollout is not None else None
-    if not stored.versions:
-        yield f"model {name}: its other versions, drift reference and description, of which this node does not tell"
     if others := [str(one) for one in stored.versions if one not in (serving, tried and tried.version)]:
         yield f"model {name}: the other versions, {some_of(others, 12)}"
     if tried is not None:

@@ -178,7 +178,7 @@ def _guarded(given: ProjectOptions, kept: ProjectOptions, serving: StoredModel, 
         return kept
     from idunno.planner.builds.redeploy import with_foreign_code  # it would slow other deploys
 
-    return with_foreign_code(given, kept, is_from_peer=serving.has_weaker_author is False)
+    return with_foreign_code(given, kept, is_from_peer=not serving.has_weaker_author)
 
 
 async def _with_source_options(

@@ -449,9 +449,15 @@ class Models(Base):
         schedules = (await self._call(SCHEDULES, Empty())).schedules
         models = {one.model: one for one in await self.models()}
         has_volume = bool(await volumes_of(self, model))
-        links = stored.linked_from or []
         removal = removals.removal_of(
-            stored, name.config, applications, streams, schedules, models, has_volume=has_volume, links=links
+            stored,
+            name.config,
+            applications,
+            streams,
+            schedules,
+            models,
+            has_volume=has_volume,
+            links=stored.linked_from,
         )
         return await removals.with_files(self, removal)
 

@@ -16,7 +16,6 @@ from idunno.client.sources.provenance import fingerprint_with
 from idunno.features.machines import client as machines
 from idunno.scheduler.api.calls import (
     DEPLOY,
-    DEPLOY_GUARDED,
     DeployModel,
     FileVersion,
     ModelInfo,
@@ -81,7 +80,7 @@ async def submit_version(
             from idunno.features.discarded.client.endings import before_ending  # a first deploy ends none
 
             await before_ending(client, model, listener.warn, found=listener.found)
-        info = await client._call(DEPLOY_GUARDED if message.strict or message.rule else DEPLOY, message, deadline)
+        info = await client._call(DEPLOY, message, deadline)
     except IdunnoError as error:
         await discard_model(client, upload.files, error)
         raise

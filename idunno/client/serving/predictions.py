@@ -46,7 +46,6 @@ from idunno.scheduler.api.calls import (
     CHUNK_NOTE,
     GET_MODEL,
     PREDICT,
-    PREDICT_WITH_OPTIONS,
     GetModel,
     ModelInfo,
     PredictFile,
@@ -272,12 +271,11 @@ class Predictions(Base):
         the open call, which `call` closes, and the first item of the one or the lines of the
         other."""
         attempts = Attempts(PREDICT.name, deadline.left_s, changes=False)
-        method = PREDICT_WITH_OPTIONS if request.options else PREDICT
         async for left_s in attempts:
             timeout_s = left_s if request.streaming == "no" else STREAM_S
             try:
                 async with AsyncExitStack() as attempt:
-                    opened = self.session.open(method, replace(request, step_s=left_s), timeout_s=timeout_s)
+                    opened = self.session.open(PREDICT, replace(request, step_s=left_s), timeout_s=timeout_s)
                     stream = await attempt.enter_async_context(opened)
                     await send_all(stream.send, content)
                     await stream.end()

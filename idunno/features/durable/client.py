@@ -17,7 +17,7 @@ from idunno.client.files.files import discard
 from idunno.client.jobs.jobs import Jobs
 from idunno.coordinator.state_machine.schema.names import input_name
 from idunno.scheduler.api.calls import JobInfo
-from idunno.scheduler.api.durable import SUBMIT_REQUEST, SUBMIT_REQUEST_WITH_OPTIONS, DurableRequest, StoredResponse
+from idunno.scheduler.api.durable import SUBMIT_REQUEST, DurableRequest, StoredResponse
 from idunno.sdfs.client.file_client import source_of
 
 
@@ -36,8 +36,7 @@ async def submit_request(
         await cluster.job(job)  # it is submitted already, so its input is closed
     try:
         request = DurableRequest(job, name, version, kind, digest, options, is_awaited)
-        method = SUBMIT_REQUEST_WITH_OPTIONS if options else SUBMIT_REQUEST
-        return await cluster.session.call(method, request, timeout_s=REQUEST_S)
+        return await cluster.session.call(SUBMIT_REQUEST, request, timeout_s=REQUEST_S)
     except IdunnoError as error:
         if version:
             await discard(cluster, input_name(job), error)

@@ -224,7 +224,7 @@ class StatusService:
             response.jobs_wait,
             response.unconfined,
             response.mismatched,
-            response.unsettled or (),
+            response.unsettled,
             response.attention,
             response.uncalled,
         )

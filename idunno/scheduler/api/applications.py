@@ -220,9 +220,9 @@ class StoredModel(msgspec.Struct, frozen=True):
     private_files: list[FileVersion] = []
     fetched_blocks: dict[str, list[tuple[str, int]]] = {}  # by path, of the fetched files that the caller may read
     container: str = ""  # as in Needs
-    has_weaker_author: bool | None = None  # it is from someone who could not deploy it as the caller can
+    has_weaker_author: bool = False  # it is from someone who could not deploy it as the caller can
     has_failed_to_start: bool = False  # it has failed, and never served
-    linked_from: list[str] | None = None  # the names with an open link to the model
+    linked_from: list[str] = []  # the names with an open link to the model
     own_settings: ModelConfig | None = None  # the `settings` of its ModelRecord
     ceded: tuple[str, ...] = ()  # as there
     before: int = 0  # as there
@@ -236,7 +236,7 @@ class Removal(msgspec.Struct, AsDataclass, frozen=True):
     """What an undeploy deletes, and what stops working."""
 
     model: str
-    versions: list[int]  # empty if the name has only settings, or the node is too old to tell
+    versions: list[int]  # empty if the name has only settings
     also_deleted: list[str]  # accuracy | drift references | description | settings | volume
     applications: list[str]  # those that call the model
     streams: list[str]  # those that call it, or one of these applications

@@ -45,7 +45,6 @@ class DeployModel(msgspec.Struct, frozen=True):
     workers_max: int = 0
     # The version runs as a canary with this percentage of the requests; 0: as a shadow.
     trial: int | None = None
-    # See DEPLOY_GUARDED.
     strict: bool = False  # the version must pass its replay
     rule: CanaryRule | None = None  # only with `trial`
     keep_owner: bool = False  # the model keeps its owner
@@ -63,10 +62,6 @@ class DeployModel(msgspec.Struct, frozen=True):
     is_upload: bool = False  # it came over HTTP; the node that receives it says so
     knows_fetched: bool = False  # a node of 0.8.0 needs it to be true
     settings: ModelConfig | None = None  # as in ModelRecord; needs state machine version 12
-
-    @property
-    def is_guarded(self) -> bool:
-        return self.strict or self.rule is not None
 
 
 class CheckNeeds(msgspec.Struct, frozen=True):
@@ -247,7 +242,7 @@ class PredictFile(msgspec.Struct, frozen=True):
     may_wait: bool = False  # the caller's timeout is only a default: see Prediction.needs_s
     streaming: Streaming = "no"
     step_s: float = 0.0  # with streaming: the timeout for each chunk, since that of the call is for all
-    options: bytes = b""  # models/options.py; see PREDICT_WITH_OPTIONS
+    options: bytes = b""  # models/options.py
     tensors: bool = False  # the caller prefers the outputs as tensors
     row_errors: bool = False  # it prefers an error for each bad row to a failure
 
@@ -280,7 +275,7 @@ class Prediction(msgspec.Struct, frozen=True):
 
 DEPLOY: Final = Method("model.deploy", DeployModel, ModelInfo, Role.USER, known_by="request")
 DEPLOY_GUARDED: Final = Method("model.deploy-guarded", DeployModel, ModelInfo, Role.USER, known_by="request")
-"""The same call. A node that would ignore `strict` and `rule` does not know this name."""
+"""The same call, under a name that release 0.8.0 uses."""
 CHECK_NEEDS: Final = Method("model.check-needs", CheckNeeds, Empty, Role.READER)
 GET_MODEL: Final = Method("model.get", GetModel, ModelInfo, Role.READER)
 MODELS: Final = Method("model.ls", ListModels, Models, Role.READER)
@@ -293,7 +288,7 @@ is started, but has no room yet."""
 VERSIONS: Final = Method("model.versions", ByModel, Versions, Role.READER)
 PREDICT: Final = Method("model.predict", PredictFile, Prediction, Role.USER, provisional=True)
 PREDICT_WITH_OPTIONS: Final = Method("model.predict-with-options", PredictFile, Prediction, Role.USER, provisional=True)
-"""The same call. A node that would ignore `options` does not know this name, and refuses it."""
+"""The same call, under a name that release 0.8.0 uses."""
 BATCH_SIZE: Final = Method("model.batch-size", BatchSize, ModelInfo, Role.USER, known_by="request")
 
 # -- jobs ------------------------------------------------------------------------------------------
@@ -311,7 +306,7 @@ class Submit(msgspec.Struct, frozen=True):
     input_version: int
     input_kind: str
     batch_size: int = 0
-    options: bytes = b""  # models/options.py; see SUBMIT_WITH_OPTIONS
+    options: bytes = b""  # models/options.py
     kept_ms: int = 0  # 0: the cluster's retention
     application: bool = False  # `model` names one, as GET_PIPELINE has said
     max_errors: str = "0"  # jobs/error_limit.py; it applies from state machine version 12 on
@@ -388,7 +383,7 @@ class OutputInfo(msgspec.Struct, AsDataclass, frozen=True):
     name: str = ""
     size: int = 0
     error: str = ""
-    errors: int = -1  # errors among the rows in the file; -1: the node does not report it
+    errors: int = -1  # errors among the rows in the file; -1: it has no file
 
 
 class Outputs(msgspec.Struct, frozen=True):
@@ -405,7 +400,7 @@ class Outputs(msgspec.Struct, frozen=True):
 
 SUBMIT: Final = Method("job.submit", Submit, JobInfo, Role.USER, known_by="job")
 SUBMIT_WITH_OPTIONS: Final = Method("job.submit-with-options", Submit, JobInfo, Role.USER, known_by="job")
-"""The same call. A node that would ignore `options` does not know this name, and refuses it."""
+"""The same call, under a name that release 0.8.0 uses."""
 GET_JOB: Final = Method("job.get", GetJob, JobInfo, Role.READER)
 JOBS: Final = Method("job.ls", ListJobs, Jobs, Role.READER)
 CANCEL: Final = Method("job.cancel", JobRequest, JobInfo, Role.USER, known_by="request")

@@ -39,4 +39,4 @@ SUBMIT_REQUEST: Final = Method("job.submit-request", DurableRequest, JobInfo, Ro
 SUBMIT_REQUEST_WITH_OPTIONS: Final = Method(
     "job.submit-request-with-options", DurableRequest, JobInfo, Role.USER, known_by="job"
 )
-"""The same call. A node that would ignore `options` does not know this name, and refuses it."""
+"""The same call, under a name that release 0.8.0 uses."""

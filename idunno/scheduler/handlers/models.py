@@ -144,13 +144,12 @@ class ModelCalls(Handlers):
 
     async def deploy(self, call: Call[DeployModel]) -> ModelInfo:
         _check_deploy(call.request)
-        method = DEPLOY_GUARDED if call.request.is_guarded else DEPLOY
         request = msgspec.structs.replace(call.request, is_upload=True) if call.peer.is_gateway else call.request
         here = partial(self._deploy, request, call.actor)
         if is_forwarded(call):
             return await here(left_s(call))
         return await self._cluster.ask_leader(
-            method, request, here, timeout_s=left_s(call), actor=call.actor, again=True
+            DEPLOY, request, here, timeout_s=left_s(call), actor=call.actor, again=True
         )
 
     async def _deploy(self, request: DeployModel, actor: Actor, timeout_s: float) -> ModelInfo:

@@ -38,8 +38,7 @@ BLOCKS_IN_FLIGHT: Final = 4
 """One is being written locally, one is being verified, one is arriving, one is being asked for: a
 tenth faster than three."""
 ENTRY_STALL_S: Final = 20.0
-"""How long the entry node may send nothing. One before 0.8.0 is silent while it tries several
-replicas, each for 3 s (config.py)."""
+"""How long the entry node may send nothing."""
 PATIENCE_S: Final = 30.0
 """A restart of a node and several elections fit into it."""
 SOURCES_MAX: Final = 16

@@ -49,8 +49,7 @@ BLOCKS_IN_FLIGHT: Final = 3
 """While one waits for four disks to sync, the others use the network. That is a twentieth faster
 than with two; a fourth gained nothing."""
 TOO_SLOW_S: Final = 100.0
-"""A block that fails after so long has met a node's limit for one block (config.py, block_s). Nodes
-before 0.8.0 count all time towards that."""
+"""A block that fails after so long has met a node's limit for one block (config.py, block_s)."""
 QUIET_S: Final = 10.0
 """When no block was stored for so long, the user is told why."""
 CAUSES: Final = {
@@ -286,10 +285,7 @@ class Upload:
 
     def _awaited(self) -> str:
         assert self._placement is not None, "begin comes first"
-        if self._cause:
-            return self._cause
-        entry = self._placement.entry
-        return CAUSES["sender"].format(entry) if entry else "the node that takes the upload has not confirmed it"
+        return self._cause or CAUSES["sender"].format(self._placement.entry)
 
     def _name(self, node: NodeId) -> str:
         return self._names.get(node, node)

@@ -45,7 +45,7 @@ class BeginResponse(msgspec.Struct, frozen=True):
     left_out: list[str] = []  # nodes that cannot take blocks, each with the reason
     proven: list[BlockCopies] = []  # the claimed copies that the nodes confirm
     next_step: str = ""  # what to do about `left_out`, unless that is to free space
-    entry: str = ""  # the name of the node that responds; "" before 0.8.0
+    entry: str = ""  # the name of the node that responds
 
 
 class WriteBlock(msgspec.Struct, frozen=True):
@@ -64,7 +64,7 @@ class WriteBlock(msgspec.Struct, frozen=True):
 
 class Waiting(msgspec.Struct, frozen=True):
     """The note of the empty items by which the receiver of a block tells its sender what it waits
-    for. Before 0.8.0 they have no note."""
+    for."""
 
     cause: str  # next (the next node of the chain) | slot (other clients' blocks) | sender | disk
     node: NodeId  # the next node, or else the receiver itself

@@ -39,8 +39,7 @@ FULL_LOOK_SHARE: Final = 0.05
 """... or less often, where it would take more than this share of the leader's time: 10 million
 blocks take a minute or two."""
 COPY_STALL_S: Final = 60.0
-"""How long a node may say nothing of a copy: its pause and a slow disk take less. Before 0.8.0, a
-node says nothing until the copy is made."""
+"""How long a node may say nothing of a copy: its pause and a slow disk take less."""
 ORDER_S: Final = 30.0
 SILENT_REPORTS: Final = 3
 """After so many times `report_s` without a report from a present node, its disk counts as silent,

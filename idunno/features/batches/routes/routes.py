@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 from urllib.parse import parse_qsl
 
@@ -96,8 +95,6 @@ class BatchRoutes:
         user, form = await self._user(request), Form(request)
         file = names.FILE + job_id(user.name, request)
         async with (self._clients if request.upload is None else self._uploads).cluster_of(user) as cluster:
-            with suppress(NotFound):  # a cluster that is too old refuses this, before anything is stored
-                await _call(cluster, api.GET_FILE, ById(file))
             put = await cluster.file_client.put(form.read, names.content_name(user.name, file), system=True)
             upload = api.Upload(file, put.version, form.filename, form.kept_s, form.check.summary())
             _respond(request, await _call(cluster, api.ADD_FILE, upload))

@@ -105,7 +105,7 @@ class Prober:
         try:
             async with self._peers.separate(node, timeout_s) as caller:
                 await caller.call(PROBE_LINK, Probe(PROBE_BYTES), timeout_s=timeout_s, body=bytes(PROBE_BYTES))
-        except IdunnoError as error:  # a refusal has come through, as from a node before 0.8.0
+        except IdunnoError as error:  # a refusal has come through the link too
             log.debug("probe refused", extra={"node_id": node, "error": str(error)})
 
     def _set_broken(self, broken: list[NodeId]) -> None:

@@ -129,7 +129,7 @@ def of_cluster(status: StatusResponse) -> Iterator[Metric]:
     yield _by(
         "kind", status.stored_bytes, "stored_bytes", "Bytes of one copy of all that is stored.", status.stored_bytes
     )
-    yield _gauge("stored_unique_bytes", "The same, with shared content counted once.", status.unique_bytes or 0)
+    yield _gauge("stored_unique_bytes", "The same, with shared content counted once.", status.unique_bytes)
     yield _by("state", MODEL_STATES, "models", "Models by state.", status.models)
     if leads and not status.recovering:
         yield _gauge(

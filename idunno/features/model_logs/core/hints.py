@@ -25,14 +25,10 @@ NO_TRACEBACK: Final = (
 def hint_for(sent: Collection[NodeLines], container_versions: Container[int]) -> str:
     """`sent`: the responses of all nodes. Returns "" if there is nothing to advise."""
     failed_us = max((at_us for one in sent for at_us in _times_of_500(one, container_versions)), default=0)
-    traceback_us = max(map(_last_traceback_us, sent), default=0)
+    traceback_us = max((one.traceback_us for one in sent), default=0)
     return NO_TRACEBACK if failed_us and traceback_us < failed_us - CAUSE_US else ""
 
 
 def _times_of_500(sent: NodeLines, versions: Container[int]) -> Iterator[int]:
     times_us = {one.times_us[0] for one in sent.errors if one.category == "request" and has_status(one.kind, 500)}
     return (line.at_us for line in sent.lines if line.at_us in times_us and line.source.version in versions)
-
-
-def _last_traceback_us(sent: NodeLines) -> int:
-    return max([sent.traceback_us, *(one.times_us[-1] for one in sent.errors if one.category == "traceback")])

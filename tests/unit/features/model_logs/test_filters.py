@@ -205,6 +205,5 @@ def test_a_500_without_a_traceback_gets_a_hint_only_in_a_container():
 @pytest.mark.parametrize("stack", STACKS)
 def test_a_traceback_on_any_node_ends_the_hint_also_before_the_cursor(stack):
     worker, failure = Node().prints(stack), Node().fails().sends()
-    of_release_070 = msgspec.structs.replace(worker.sends(), traceback_us=0)
-    for sent in (worker.sends(1_000 * worker.now_ms + 999), of_release_070):
+    for sent in (worker.sends(1_000 * worker.now_ms + 999), worker.sends()):
         assert not hint_for([failure, sent], {1})
