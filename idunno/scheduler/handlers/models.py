@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import math
 from functools import partial
+from operator import attrgetter
 from typing import Final
 
 import msgspec
@@ -88,25 +89,20 @@ WORKERS_MAX: Final = 10_000
 INTRODUCTION_S: Final = 1.5
 """How long a deploy waits for a node that fits: one that has just started reports its labels
 within that time."""
-LATER_FIELDS: Final = (
-    "loading",
-    "replay",
-    "source",
-    "require",
-    "device",
-    "one_process",
-    "gpus",
-    "gpu_memory",
-    "replicas",
-    "causes_outage",
-    "rolling",
-    "stopped",
-    "sleep_after_s",
-    "asleep",
-    "wake_s",
-    "why_awake",
+_AWAITED: Final = attrgetter(
+    "version",
+    "state",
+    "workers",
+    "batch_size",
+    "weight",
+    "reason",
+    "failures",
+    "outage_s",
+    "owner",
+    "created",
+    "updated",
 )
-"""Of ModelInfo. A change of only these does not end a wait."""
+"""The fields of ModelInfo whose change ends a wait. A client of 0.8.0 sends all of them back."""
 RESERVE_ATTEMPTS: Final = 5
 """A deploy is planned again if replicas on GPUs have changed before it reached the log."""
 MODELS_MAX: Final = 5_000
@@ -359,10 +355,7 @@ class ModelCalls(Handlers):
             else:
                 info = awaited_info(machine, request.model, request.seen.version)
             left = end_s - asyncio.get_running_loop().time()
-            seen = request.seen
-            changed = seen is None or seen != msgspec.structs.replace(
-                info, **{field: getattr(seen, field) for field in LATER_FIELDS}
-            )
+            changed = request.seen is None or _AWAITED(request.seen) != _AWAITED(info)
             if changed or not await self._waiters.wait(f"model {request.model}", left):
                 return info
 

@@ -76,7 +76,7 @@ async def test_a_deploy_is_undeployed_until_all_workers_are_ready_and_the_long_p
         assert (first.state, [w.node for w in first.workers]) == ("undeployed", ["n2", "n3", "n4", "n5"])
         seen = [first]
         while seen[-1].state != "deployed":
-            last = msgspec.structs.replace(seen[-1], loading=False)  # as a client of an earlier release sends it
+            last = msgspec.structs.replace(seen[-1], unanswered=None)  # as a client of 0.8.0 sends it
             waiting = asyncio.ensure_future(world.call(GET_MODEL, GetModel("digits", 5.0, last), at=4))
             await until(lambda: len(world.nodes[node_id(4)].service._waiters) == 1)
             worker = next(w for w in world.machine.registry.get("digits").workers if w.state == "assigned")

@@ -220,7 +220,7 @@ def test_a_job_whose_input_is_rejected_shows_only_the_cause(
     assert "0 of 0" not in outcome.err
 
 
-def test_options_go_by_a_method_that_earlier_releases_refuse(idunno: Terminal, images: Path, tmp_path: Path) -> None:
+def test_the_options_of_a_job_reach_the_scheduler(idunno: Terminal, images: Path, tmp_path: Path) -> None:
     finishing(idunno, "success", 3, 3)
     idunno.ok("infer", "digits", str(images), "-o", str(tmp_path / "o.CSV"))
     given = [
