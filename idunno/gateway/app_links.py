@@ -34,7 +34,6 @@ from idunno.gateway.protocols.common.predictions import wait_for_signature as ha
 from idunno.gateway.protocols.native import docs
 from idunno.gateway.protocols.native.openapi import with_document
 from idunno.gateway.protocols.native.routes import NativeRoutes
-from idunno.gateway.protocols.openai import errors as openai_errors
 from idunno.gateway.protocols.openai import routes as openai
 from idunno.gateway.protocols.web.routes import WebRouter
 from idunno.plugins.protocols import registry
@@ -135,7 +134,7 @@ class LinkServer(Server):
         self._model = Router(limited, Guard(None))
         site = self._site
         site.memory, site.errors, site.store_durable = memory, service.http_errors, _refuse_durable
-        site.below = openai_errors.PREFIX, registry.load(CHAT_APIS).openai_refusal
+        site.below = openai.PREFIX, registry.load(CHAT_APIS).refusal_below_v1
         self._sweep(asyncio.get_running_loop())
 
     def change(self, link: AppLink, connections_max: int) -> None:

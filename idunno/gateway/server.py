@@ -11,6 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from idunno.base.errors import IdunnoError
 from idunno.features.accuracy.routes import AccuracyRoutes
 from idunno.features.batches.routes.routes import UPLOAD_PATH, BatchRoutes
 from idunno.features.dashboard.routes.data import Dashboard
@@ -33,7 +34,6 @@ from idunno.gateway.protocols.native import docs
 from idunno.gateway.protocols.native.openapi import with_document
 from idunno.gateway.protocols.native.routes import NativeRoutes
 from idunno.gateway.protocols.native.scrapes import scrape
-from idunno.gateway.protocols.openai import errors as openai_errors
 from idunno.gateway.protocols.openai import routes as openai
 from idunno.gateway.protocols.web.core.hosts import HostNames
 from idunno.gateway.protocols.web.host_routes import HostRouter
@@ -76,11 +76,11 @@ class HttpServer(Server):
         access = Access(keys or Keys(), clock, own_user, service.check_caught_up, report_keyless, wall_time=wall_time)
         self._access = access
         self.trust_proxies(address.trusted_proxies)
-        clients, refusal, connection = UserClients(access, connect), request.refusal, None
+        clients = UserClients(access, connect)
+        refusal: Callable[[IdunnoError], tuple[int, bytes, bytes]] = request.refusal
         durable, batches = DurableRoutes(access, connect), BatchRoutes(service, access, connect)
         if address.protocol == GRPC:
-            protocol = registry.load(GRPC)
-            routes, connection = protocol.serve(service, clients, read_large), protocol.connection
+            routes = registry.load(GRPC).serve(service, clients, read_large)
         elif address.protocol.startswith(MLFLOW):  # with /v2, as MLServer has both
             routes = own_routes(service, clients, durable, batches, read_large)
             name, _, model = address.protocol.partition(":")
@@ -144,15 +144,18 @@ class HttpServer(Server):
         self._site.errors = service.http_errors
         self._site.origins, self._site.is_public = origins, bool(address.public)
         if refusal is request.refusal and not is_web_app:
-            self._site.below = openai_errors.PREFIX, registry.load(CHAT_APIS).openai_refusal
+            self._site.below = openai.PREFIX, registry.load(CHAT_APIS).refusal_below_v1
             self._site.upload_path = UPLOAD_PATH.encode()
             self._site.is_app_host = self._by_host.is_app_host
         self._site.store_durable = None if connect is no_node else durable.submit
-        self._has_own_connections = connection is not None
-        self._connection = connection or self._connection
+        self._is_grpc = address.protocol == GRPC
+        if self._is_grpc:
+            from idunno.gateway.http2.grpc import GrpcConnection  # most gateways never need h2
+
+            self._connection = partial(GrpcConnection, streaming=registry.load(GRPC).grpc)
 
     def _choose_protocol(self, negotiated: str | None) -> asyncio.Protocol:
-        if negotiated != "h2" or self._has_own_connections:
+        if negotiated != "h2" or self._is_grpc:
             return super()._choose_protocol(negotiated)
         from idunno.gateway.http2.pages import PageConnection  # most gateways never need h2
 

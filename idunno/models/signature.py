@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from idunno.base.errors import DecodeError
 from idunno.base.structs import AsDataclass
 from idunno.models.batching import BatchPolicy, Reason, from_stored, to_stored
-from idunno.models.timeouts import CALL_S, TimeoutSettings
+from idunno.models.timeouts import CALL_S, TimeoutSettings, how_to_raise
 
 SIGNATURES: Final = ".idunno/contracts/"
 RULES: Final = "2"
@@ -315,6 +315,12 @@ def with_timeouts(signature: Signature, settings: TimeoutSettings) -> Signature:
 def call_timeout_s(signature: Signature | None) -> float:
     """A call that takes longer ends the model process."""
     return (signature is not None and signature.timeout_s) or CALL_S
+
+
+def call_timeout_warning(signature: Signature | None, model: str) -> str:
+    """For a request that would wait longer than a call may take."""
+    limit = f"a call of this model times out after {call_timeout_s(signature):g} s"
+    return f"{limit}, before this request's timeout; {how_to_raise('timeout', model)}"
 
 
 def row_size(spec: TensorSpec) -> int | None:

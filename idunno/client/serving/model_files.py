@@ -1,4 +1,4 @@
-# Stores the files of a model for a deploy or a training, and tells who owns it.
+# Stores the files of a model for a deploy or a training, and its description. Tells who owns it.
 from __future__ import annotations
 
 import io
@@ -6,13 +6,16 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
-from idunno.base.errors import IdunnoError, NotFound
+from idunno.base.errors import IdunnoError, InvalidArgument, NotFound
 from idunno.base.ids import check_file_name
-from idunno.client.connection.base import Base, Deadline
-from idunno.client.files.files import discard, put_file
+from idunno.client.connection.base import REQUEST_S, Base, Deadline
+from idunno.client.files.files import Files, discard, put_file
 from idunno.client.files.transfer import Progress, Tally, several
+from idunno.coordinator.state_machine.schema.names import description_name
+from idunno.models.signature import DESCRIPTION_CHARACTERS_MAX
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
 from idunno.scheduler.api.calls import GET_MODEL, FileVersion, GetModel
+from idunno.sdfs.client.file_client import source_of
 
 if TYPE_CHECKING:
     from idunno.models.kinds import FoundModel
@@ -82,3 +85,26 @@ def without_settings(files: Sequence[FileVersion]) -> list[FileVersion]:
 async def discard_model(client: Base, files: Sequence[FileVersion], error: IdunnoError) -> None:
     """Delete a model's files after `error` refused its deploy."""
     await several((0, partial(discard, client, file.name, error)) for file in files)
+
+
+def check_description(text: str) -> str:
+    """Raises InvalidArgument."""
+    if len(text) > DESCRIPTION_CHARACTERS_MAX:
+        raise InvalidArgument(f"a description has at most {DESCRIPTION_CHARACTERS_MAX} characters, not {len(text)}")
+    return text
+
+
+async def describe(client: Files, model: str, text: str) -> None:
+    """Store a model's free-text description. Its owner and admins may."""
+    content, name = check_description(text).encode(), description_name(model)
+    await client.file_client.put(source_of(content), name, size=len(content), system=True, timeout_s=REQUEST_S)
+
+
+async def description(client: Files, model: str) -> str | None:
+    """None if the model has no description."""
+    name = description_name(model)
+    try:
+        content = await client.file_client.read(await client.stat(name), 0, 4 * DESCRIPTION_CHARACTERS_MAX)
+    except NotFound:
+        return None
+    return bytes(content).decode(errors="replace")

@@ -4,9 +4,11 @@ from __future__ import annotations
 import asyncio
 import html
 import logging
+import math
 from collections.abc import Callable, Mapping
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
+from urllib.parse import quote, unquote
 
 import msgspec
 
@@ -52,6 +54,10 @@ REASONS: Final = {status.value: status.phrase.encode() for status in HTTPStatus}
     499: b"Client Closed Request",
 }
 
+NOTE_BYTES_MAX: Final = 2_000
+"""By default, nginx allows 4 KiB for all headers of a response."""
+_PRINTABLE: Final = "".join(map(chr, range(0x20, 0x7F))).replace("%", "")
+
 
 class Siblings:
     """Shared by the requests whose heads are equal apart from Content-Length."""
@@ -70,6 +76,7 @@ class Request:
         *("began", "body", "connection", "handler", "headers", "id_header", "method", "note_header", "on_disconnect"),
         *("on_drain", "response", "siblings", "size", "target", "upload", "user", "key", "rights", "lines", "account"),
     )
+    deadline = math.inf  # the client's own, by the gateway's clock. Only gRPC's calls have one
 
     def __init__(self, connection: Connection, account: Account, began: float = 0.0) -> None:
         self.connection = connection
@@ -98,6 +105,15 @@ class Request:
 
     def respond_json(self, value: object, status: int = 200, headers: bytes = b"") -> None:
         self.respond(msgspec.json.encode(value), status, JSON, headers)
+
+    def set_note(self, note: str) -> None:
+        """For any response to this request. `%` and all but printable ASCII are percent-encoded."""
+        value = quote(note.strip(), safe=_PRINTABLE, errors="replace")
+        if len(value) > NOTE_BYTES_MAX:
+            value = (
+                quote(unquote(value[:NOTE_BYTES_MAX], errors="ignore"), safe=_PRINTABLE) + "..."
+            )  # between characters
+        self.note_header = b"idunno-note: %b\r\n" % value.encode() if value else b""
 
     def begin_stream(self, kind: bytes, headers: bytes = b"") -> None:
         """Respond in pieces: `stream` sends each, and `end_stream` ends the response. Raises

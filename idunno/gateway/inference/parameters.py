@@ -15,9 +15,7 @@ from idunno.gateway.inference.core.parameters import Declared, declared_by
 from idunno.gateway.inference.core.request import Body, ModelRoute, PackedRows
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.models import envelopes, request_fields
-from idunno.models.parameters import CONTRIBUTIONS, declares_contributions, wants_contributions
 from idunno.models.signature import Signature
-from idunno.models.stored_signatures import may_lack_parameters
 
 QUERY_FIELDS_MAX: Final = 1_000
 _OF_ENCODERS: Final = (
@@ -52,29 +50,6 @@ def attach[Content: Body | PackedRows](
     if isinstance(content, Body) and signature is not None and _is_encoder(signature):
         note = join_notes(note, _ignored_by_encoder(content.content, signature))
     return content, note
-
-
-def attach_offered[Content: Body | PackedRows](
-    service: InferenceService, endpoint: ModelEndpoint, content: Content, offered: Mapping[str, Any], target: bytes
-) -> tuple[Content, str]:
-    """As `attach`, for content that is not searched for parameters. Those of the query string in
-    `target` are added."""
-    query = of_query(target) if b"?" in target else {}
-    envelopes.check_once(offered, query)
-    _, declared = signature_and_names(service, endpoint)
-    return parameters.attach(content, {**offered, **query}, declared)
-
-
-def asks_contributions(route: ModelRoute, target: bytes, body: bytes) -> bool:
-    """Whether a request wants those that idunno adds, and not a model's own parameter of that name.
-    Raises InvalidArgument, TooLarge."""
-    signature = route.signature
-    if signature is None or declares_contributions(signature) or may_lack_parameters(signature):
-        return False
-    given = of_query(target) if b"?" in target else {}
-    if CONTRIBUTIONS.encode() in body and (found := envelopes.split(body, signature, ())):
-        given |= found.offered | found.params
-    return wants_contributions(given)
 
 
 def _is_encoder(signature: Signature) -> bool:

@@ -16,7 +16,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -37,7 +37,7 @@ from idunno.base.errors import (
 from idunno.base.text import join_notes
 from idunno.features.accuracy.core.segments import OTHER_ROW
 from idunno.features.canary.core.pairs import Pairs
-from idunno.formats import ensembles
+from idunno.formats import ensembles, typed_cells
 from idunno.formats.stages import calls_all, choice, choice_key, combine
 from idunno.formats.values import Values, as_list
 from idunno.gateway.applications.core import stage_rows, typed_outputs
@@ -88,6 +88,12 @@ class ApplicationResponse(Outputs, frozen=True, kw_only=True):
     """The job id of a durable request."""
     number: int = 0
     """For a durable request, how many came before it."""
+
+
+def plain_rows(response: Outputs) -> list[Any]:
+    """An application's rows as Python's own values. Raises IdunnoError."""
+    rows: list[Any] = typed_cells.with_nulls(as_list(typed_outputs.decode(response, only_nulls=True)))
+    return rows
 
 
 class Applications:

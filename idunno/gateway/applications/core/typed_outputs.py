@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import io
 from collections.abc import Sequence
-from typing import Any
 
 import msgspec
 
@@ -48,11 +47,6 @@ def _needs_blocks(body: StageBody, signature: Signature | None) -> bool:
         return takes_raw(signature) or bool(precision) or b"null" in body.content
     # Such a model takes JSON's numbers for float32, or a list of single values for one row.
     return precision == "float32" or (takes_raw(signature) and not body.content.startswith((b"[{", b"[[")))
-
-
-def plain_rows(outputs: Outputs) -> list[Any]:
-    """The rows as Python's own values. Raises IdunnoError."""
-    return typed_cells.with_nulls(as_list(decode(outputs, only_nulls=True)))
 
 
 def decode(outputs: Outputs, *, only_nulls: bool = False) -> Values:

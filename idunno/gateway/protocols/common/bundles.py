@@ -25,7 +25,6 @@ from idunno.gateway.inference.core.history import NO_TARGET
 from idunno.gateway.inference.core.packing import Packer
 from idunno.gateway.inference.core.request import Outputs, PackedRows
 from idunno.gateway.inference.service import CROWDING, ClientRequest
-from idunno.gateway.protocols.common.notes import set_note
 
 if TYPE_CHECKING:
     from idunno.gateway.protocols.common.predictions import HttpPrediction
@@ -123,7 +122,7 @@ class Bundle(ClientRequest):
         numbers = range(history.number + 1, history.number + 1 + self.count)
         history.number, header, user = numbers[-1], history.header, requests[0].user
         for request in requests if self._leader.note else ():
-            set_note(request, self._leader.note)
+            request.set_note(self._leader.note)
         for number, request, body in zip(numbers, requests, bodies, strict=True):
             request.id_header = header % number
             request.connection.respond(request, 200, body, JSON, b"")

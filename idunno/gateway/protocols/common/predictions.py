@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -16,14 +16,19 @@ from idunno.gateway.applications.core.runs import ApplicationResponse
 from idunno.gateway.http.config import SMALL_BYTES
 from idunno.gateway.http.output import CROWDED
 from idunno.gateway.http.request import Handler, Request
+from idunno.gateway.inference.core import parameters
 from idunno.gateway.inference.core.cache import max_age
 from idunno.gateway.inference.core.calls import Answered
 from idunno.gateway.inference.core.history import Target
 from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs, PackedRows
+from idunno.gateway.inference.parameters import of_query, signature_and_names
 from idunno.gateway.inference.service import ClientRequest, InferenceService, ModelEndpoint
+from idunno.gateway.protocols.common.bodies import content_of
 from idunno.gateway.protocols.common.bundles import open_bundle
-from idunno.gateway.protocols.common.notes import set_note
 from idunno.gateway.protocols.common.stage_names import hide_in_error, hide_stages
+from idunno.models import envelopes
+from idunno.models.parameters import CONTRIBUTIONS, declares_contributions, wants_contributions
+from idunno.models.stored_signatures import may_lack_parameters
 from idunno.scheduler.api.calls import Streaming
 
 POLL_S: Final = 0.01
@@ -79,6 +84,17 @@ class HttpPrediction(ClientRequest):
         request.on_disconnect = self.cancel
         self.service.submit(self, max_age(request.headers[_CACHE]) if _CACHE in request.headers else 0, streaming)
 
+    def attach[Content: Body | PackedRows](
+        self, endpoint: ModelEndpoint, content: Content, offered: Mapping[str, Any]
+    ) -> Content:
+        """The content with these parameters and those of the query string. It is not searched for
+        others. Ignored ones are noted. Raises InvalidArgument, TooLarge."""
+        query = of_query(self.request.target) if b"?" in self.request.target else {}
+        envelopes.check_once(offered, query)
+        _, declared = signature_and_names(self.service, endpoint)
+        content, self.note = parameters.attach(content, {**offered, **query}, declared)
+        return content
+
     def is_durable(self) -> bool:
         """Whether the request is stored before it is served."""
         plan, request = self.endpoint.plan, self.request
@@ -100,7 +116,7 @@ class HttpPrediction(ClientRequest):
         if self.note:
             outputs = replace(outputs, note=join_notes(outputs.note, self.note))
         if outputs.note:
-            set_note(self.request, outputs.note)
+            self.request.set_note(outputs.note)
         self.write(outputs)
 
     def _make_room_for(self, outputs: Outputs) -> bool:
@@ -121,7 +137,7 @@ class HttpPrediction(ClientRequest):
         whether the client is still there."""
         self.request.id_header = self.service.history.header % self.number
         of_operation = "" if self.operation is None else self.operation.note
-        set_note(self.request, join_notes(note, of_operation, self.note))
+        self.request.set_note(join_notes(note, of_operation, self.note))
         try:
             self.request.begin_stream(EVENT_STREAM, UNBUFFERED)
         except InvalidArgument as error:
@@ -156,6 +172,28 @@ class HttpPrediction(ClientRequest):
     def encode_rows(self, outputs: Outputs) -> list[bytes]:
         """For a bundle: the JSON that `write` would send for each row alone, or else nothing."""
         return []
+
+
+class BodyPrediction(HttpPrediction):
+    """Its request's body is read as at /models/NAME."""
+
+    __slots__ = ()
+
+    def repack(self, endpoint: ModelEndpoint) -> PackedRows | Body:
+        content, self.note = content_of(self.service, self.request, endpoint)
+        return content
+
+
+def asks_contributions(route: ModelRoute, target: bytes, body: bytes) -> bool:
+    """Whether a request wants those that idunno adds, and not a model's own parameter of that name.
+    Raises InvalidArgument, TooLarge."""
+    signature = route.signature
+    if signature is None or declares_contributions(signature) or may_lack_parameters(signature):
+        return False
+    given = of_query(target) if b"?" in target else {}
+    if CONTRIBUTIONS.encode() in body and (found := envelopes.split(body, signature, ())):
+        given |= found.offered | found.params
+    return wants_contributions(given)
 
 
 def prefers_async(request: Request) -> bool:

@@ -16,7 +16,6 @@ from idunno.base.text import join_notes
 from idunno.gateway.applications.core.runs import ApplicationResponse
 from idunno.gateway.http.request import Request
 from idunno.gateway.inference.core.request import Outputs
-from idunno.gateway.protocols.common.notes import set_note
 
 CSV: Final = b"text/csv"
 CSV_TYPE: Final = b"text/csv; charset=utf-8"
@@ -58,7 +57,7 @@ def respond_csv(request: Request, outputs: Outputs, labels: Sequence[str]) -> No
         if isinstance(outputs, ApplicationResponse) and outputs.default:
             notes.insert(0, f"this is the default: {outputs.default}")
         headers = b"vary: accept\r\nidunno-model-version: %d\r\n" % outputs.version
-        set_note(request, join_notes(outputs.note, *notes))
+        request.set_note(join_notes(outputs.note, *notes))
         request.respond(content, kind=CSV_TYPE, headers=headers)
 
     work = asyncio.get_running_loop().run_in_executor(_thread, _csv, outputs.values, labels)

@@ -12,7 +12,7 @@ from idunno.base.version import VERSION
 from idunno.gateway.applications.core.runs import ApplicationResponse
 from idunno.gateway.http.request import Request
 from idunno.gateway.http.router import FOR_CALLERS, FOR_METRICS, FOR_PREDICT, HttpRoute, liveness
-from idunno.gateway.inference.core.request import Body, Chunk, ModelRoute, Outputs, PackedRows
+from idunno.gateway.inference.core.request import Body, Chunk, ModelRoute, Outputs
 from idunno.gateway.inference.labels import labels_of
 from idunno.gateway.inference.parameters import takes_none
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
@@ -22,7 +22,7 @@ from idunno.gateway.protocols.common.predictions import (
     EVENT_STREAM,
     KEY,
     PREFER,
-    HttpPrediction,
+    BodyPrediction,
     check_ready,
     wait_for_signature,
 )
@@ -137,7 +137,7 @@ class NativeRoutes:
         request.respond_json({"status": "ok"} | ({} if request.is_stranger else {"node": self._service.backend.node}))
 
 
-class _Values(HttpPrediction):
+class _Values(BodyPrediction):
     __slots__ = ()
 
     def write(self, outputs: Outputs) -> None:
@@ -152,10 +152,6 @@ class _Values(HttpPrediction):
     def encode_rows(self, outputs: Outputs) -> list[bytes]:
         endpoint, version, note = self.endpoint, outputs.version, self.note
         return [json_response(endpoint, Outputs(version, (value,), (), note)) for value in outputs.values]
-
-    def repack(self, endpoint: ModelEndpoint) -> PackedRows | Body:
-        content, self.note = content_of(self.service, self.request, endpoint)
-        return content
 
     def failed(self, error: IdunnoError) -> None:
         content = self.content.content if isinstance(self.content, Body) else b""

@@ -25,13 +25,26 @@ from idunno.gateway.inference.core.calls import Answered, OpenCall
 from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common.predictions import HttpPrediction, wait_for_signature
-from idunno.gateway.protocols.openai.errors import ANTHROPIC
-from idunno.ipc.calls import Opening, encode
+from idunno.ipc.calls import Ending, Opening, encode
 from idunno.models import options
-from idunno.models.openai import CHAT, ENDPOINTS, RERANK, TRANSCRIPTIONS, ApiError, error_body, model_not_found
+from idunno.models.openai import (
+    CHAT,
+    ENDPOINTS,
+    RERANK,
+    TRANSCRIPTIONS,
+    ApiError,
+    error_body,
+    model_not_found,
+    status_of,
+)
 from idunno.wire.calls import Role
 from idunno.wire.http_keys import Rights
 
+PREFIX: Final = b"/v1/"
+ANTHROPIC: Final = b"anthropic-version"
+"""The header by which Anthropic's clients are known."""
+RETRIED: Final = (429, 502, 503)
+"""The clients would also repeat 408, 409 and each 5xx, where that only doubles the work."""
 BOM: Final = b"\xef\xbb\xbf"
 HEADERS_S: Final = 15.0
 """A model may read a prompt for minutes. Proxies give up after 30 or 60 s, Node.js after 300."""
@@ -59,6 +72,13 @@ def routes(service: InferenceService) -> Iterator[HttpRoute]:
         yield HttpRoute("POST", f"/v1/{api}", partial(serve, service=service, api=api), Role.USER, allow=FOR_PREDICT)
     # Cohere's path
     yield HttpRoute("POST", "/v2/rerank", partial(serve, service=service, api=RERANK), Role.USER, allow=FOR_PREDICT)
+
+
+def refusal(request: Request, error: IdunnoError) -> tuple[int, bytes, bytes, bytes]:
+    """Status, body, type and further headers of the response, as OpenAI's clients read them."""
+    status = status_of(error)
+    retry = b"true" if status in RETRIED else b"false"
+    return status, msgspec.json.encode(error_body(error)), JSON, b"x-should-retry: %b\r\n" % retry
 
 
 def resolve(service: InferenceService, name: str, user: str, rights: Rights) -> ModelEndpoint:
@@ -139,14 +159,14 @@ def _described(route: ModelRoute, request: Request) -> dict[str, Any]:
 
 
 def serve(request: Request, service: InferenceService, api: str) -> None:
-    opening = _form(request) if api == TRANSCRIPTIONS else Opening(request.body.removeprefix(BOM))
-    name = model_in(opening.body)
+    body, file = _form(request) if api == TRANSCRIPTIONS else (request.body.removeprefix(BOM), b"")
+    name = model_in(body)
     endpoint = resolve(service, name, request.user, request.rights)
     if endpoint.route.signature_pending:
         return wait_for_signature(request, partial(serve, service=service, api=api))
-    if api == CHAT and _streams(opening.body):
-        return _CompletionStream(service, request, endpoint, opening, name).start(name)
-    return ApiCall(service, request, endpoint, opening, api).start(name)
+    if api == CHAT and _streams(body):
+        return _CompletionStream(service, request, endpoint, body, name).start(name)
+    return ApiCall(service, request, endpoint, body, api, file).start(name)
 
 
 def model_in(body: bytes) -> str:
@@ -168,8 +188,8 @@ def _streams(body: bytes) -> bool:
         return False
 
 
-def _form(request: Request) -> Opening:
-    """Raises IdunnoError."""
+def _form(request: Request) -> tuple[bytes, bytes]:
+    """Its fields as JSON, and its file. Raises IdunnoError."""
     kind = request.headers.get(b"content-type", b"")
     if not kind.lower().startswith(b"multipart/form-data"):
         raise ApiError("send a form with `file` and `model`, as in: curl -F file=@talk.mp3 -F model=NAME")
@@ -183,7 +203,7 @@ def _form(request: Request) -> Opening:
             body[field.name] = field.content.decode(errors="replace")
     if len(files) != 1 or not files[0]:
         raise ApiError("the form must have one `file`, which is not empty", param="file")
-    return Opening(msgspec.json.encode({name.removesuffix("[]"): value for name, value in body.items()}), files[0])
+    return msgspec.json.encode({name.removesuffix("[]"): value for name, value in body.items()}), files[0]
 
 
 def _fields_of(event: bytes) -> dict[str, Any]:
@@ -197,9 +217,15 @@ class ApiCall(HttpPrediction):
     __slots__ = ("api", "is_streaming")
 
     def __init__(
-        self, service: InferenceService, request: Request, endpoint: ModelEndpoint, opening: Opening, api: str
+        self,
+        service: InferenceService,
+        request: Request,
+        endpoint: ModelEndpoint,
+        body: bytes,
+        api: str,
+        file: bytes = b"",
     ) -> None:
-        super().__init__(service, request, endpoint, Body(encode(opening), "", _OPTIONS[api]))
+        super().__init__(service, request, endpoint, Body(encode(Opening(body, file)), "", _OPTIONS[api]))
         self.api = api
         self.is_streaming = False
 
@@ -231,6 +257,15 @@ class ApiCall(HttpPrediction):
         """Returns whether the client has room for more."""
         return self.request.stream(data)
 
+    def ending_of(self, outputs: Outputs) -> Ending:
+        """The whole response unless it was streamed, and the counts of tokens."""
+        assert isinstance(outputs, Answered)
+        return outputs.ending
+
+    def done_with_count(self, prompt_tokens: int) -> None:
+        """End as if the model had only counted the prompt."""
+        self.done(Answered(self.version or self.endpoint.route.version, ending=Ending(prompt_tokens=prompt_tokens)))
+
     def write(self, outputs: Outputs) -> None:
         assert isinstance(outputs, Answered)
         ending = outputs.ending
@@ -257,9 +292,9 @@ class ChatCall(ApiCall):
     __slots__ = ("_timer", "streams")
 
     def __init__(
-        self, service: InferenceService, request: Request, endpoint: ModelEndpoint, opening: Opening, *, streams: bool
+        self, service: InferenceService, request: Request, endpoint: ModelEndpoint, body: bytes, *, streams: bool
     ) -> None:
-        super().__init__(service, request, endpoint, opening, CHAT)
+        super().__init__(service, request, endpoint, body, CHAT)
         self.streams = streams
         self._timer: asyncio.TimerHandle | None = None
 
@@ -303,9 +338,9 @@ class _CompletionStream(ChatCall):
     __slots__ = ("_began_early", "_head")
 
     def __init__(
-        self, service: InferenceService, request: Request, endpoint: ModelEndpoint, opening: Opening, name: str
+        self, service: InferenceService, request: Request, endpoint: ModelEndpoint, body: bytes, name: str
     ) -> None:
-        super().__init__(service, request, endpoint, opening, streams=True)
+        super().__init__(service, request, endpoint, body, streams=True)
         self._began_early = False
         self._head: dict[str, object] = {
             "id": f"chatcmpl-{secrets.token_hex(12)}",

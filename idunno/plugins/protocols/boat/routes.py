@@ -10,23 +10,11 @@ from typing import Final
 
 import msgspec
 
+from idunno.plugins.protocols.interface import serving
 from idunno.plugins.protocols.interface.cluster import DEFAULT, ECHO, stop_node
-from idunno.plugins.protocols.interface.data import Body, IdunnoError, InvalidArgument, NotReady, Outputs
-from idunno.plugins.protocols.interface.serving import (
-    FOR_PREDICT,
-    TEXT,
-    ApplicationResponse,
-    Gateway,
-    HttpPrediction,
-    HttpRoute,
-    MethodNotAllowed,
-    ModelEndpoint,
-    NoRoute,
-    Protocol,
-    Request,
-    Role,
-    usual_refusal,
-)
+from idunno.plugins.protocols.interface.data import Body, Outputs
+from idunno.plugins.protocols.interface.errors import IdunnoError, InvalidArgument, MethodNotAllowed, NoRoute, NotReady
+from idunno.plugins.protocols.interface.serving import Gateway, HttpPrediction, HttpRoute, Protocol, Request, Role
 from idunno.plugins.protocols.json_values import decode_json
 
 log = logging.getLogger("idunno.gateway")
@@ -47,15 +35,23 @@ class _Control(msgspec.Struct):
 def routes(gateway: Gateway) -> Iterator[HttpRoute]:
     for method in ("GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"):
         yield HttpRoute(
-            method, "/", lambda request: request.respond(b"Hello from Boat API", kind=TEXT), Role.ANYONE, early=True
+            method,
+            "/",
+            lambda request: request.respond(b"Hello from Boat API", kind=serving.TEXT),
+            Role.ANYONE,
+            early=True,
         )
     yield HttpRoute("GET", "/status", gateway.action(partial(_status, gateway=gateway)), Role.READER, early=True)
-    yield HttpRoute("POST", "/predict", partial(_predict, gateway=gateway), Role.USER, allow=FOR_PREDICT)
+    yield HttpRoute("POST", "/predict", partial(_predict, gateway=gateway), Role.USER, allow=serving.FOR_PREDICT)
     yield HttpRoute("POST", "/control", gateway.action(partial(_control, gateway=gateway)), Role.ADMIN, early=True)
 
 
 def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
-    return (400, b"", TEXT) if isinstance(error, (Refused, NoRoute, MethodNotAllowed)) else usual_refusal(error)
+    return (
+        (400, b"", serving.TEXT)
+        if isinstance(error, (Refused, NoRoute, MethodNotAllowed))
+        else serving.usual_refusal(error)
+    )
 
 
 async def _status(request: Request, gateway: Gateway) -> None:
@@ -70,7 +66,7 @@ async def _control(request: Request, gateway: Gateway) -> None:
         raise Refused("the only command is exit")
     async with gateway.as_caller(request) as cluster:
         await stop_node(cluster)
-        request.respond(b"", kind=TEXT)
+        request.respond(b"", kind=serving.TEXT)
 
 
 def _predict(request: Request, gateway: Gateway) -> None:
@@ -79,7 +75,7 @@ def _predict(request: Request, gateway: Gateway) -> None:
     _Prediction(gateway.service, request, _default_endpoint(gateway, request), _row(request.body)).submit()
 
 
-def _default_endpoint(gateway: Gateway, request: Request) -> ModelEndpoint:
+def _default_endpoint(gateway: Gateway, request: Request) -> serving.ModelEndpoint:
     rights, names = request.rights, (DEFAULT, ECHO)
     if not rights.visible(names):
         raise rights.refusal()
@@ -109,7 +105,7 @@ class _Prediction(HttpPrediction):
         return True
 
     def write(self, outputs: Outputs) -> None:
-        assert isinstance(outputs, ApplicationResponse)
+        assert isinstance(outputs, serving.ApplicationResponse)
         output = outputs.values[0] if len(outputs.values) == 1 else b"[%b]" % b",".join(outputs.values)
         fields = {"query_id": outputs.number, "output": msgspec.Raw(output), "default": bool(outputs.default)}
         body = msgspec.json.encode(fields)

@@ -10,8 +10,9 @@ import msgspec
 
 from idunno.plugins.protocols.chat_apis.core.message_writer import error_body
 from idunno.plugins.protocols.chat_apis.core.requests import STATELESS
-from idunno.plugins.protocols.interface.data import ApiError, IdunnoError, NotFound, openai
-from idunno.plugins.protocols.interface.serving import NoRoute, Request, openai_errors
+from idunno.plugins.protocols.interface.data import openai
+from idunno.plugins.protocols.interface.errors import ApiError, IdunnoError, NoRoute, NotFound
+from idunno.plugins.protocols.interface.serving import ANTHROPIC, Request, openai_refusal
 
 _NOT_SERVED: Final = {
     "/v1/responses/input_tokens": "use /v1/messages/count_tokens",
@@ -30,8 +31,8 @@ def refusal(request: Request, error: IdunnoError) -> tuple[int, bytes, bytes, by
     advice = next((text for prefix, text in _NOT_SERVED.items() if path.startswith(prefix)), "")
     if advice and isinstance(error, NoRoute):
         error = NotFound(f"{request.method.decode()} {path!r} is not supported: {advice}")
-    status, body, kind, headers = openai_errors.refusal(error)
-    if path.startswith("/v1/messages") or openai_errors.ANTHROPIC in request.headers:
+    status, body, kind, headers = openai_refusal(request, error)
+    if path.startswith("/v1/messages") or ANTHROPIC in request.headers:
         body = msgspec.json.encode(error_body(error))
         headers += request.id_header.removeprefix(b"x-")
     return status, body, kind, headers

@@ -30,7 +30,7 @@ from idunno.plugins.protocols.interface.cluster import (
     check_label,
     roll_back,
 )
-from idunno.plugins.protocols.interface.data import (
+from idunno.plugins.protocols.interface.errors import (
     Conflict,
     DecodeError,
     InvalidArgument,

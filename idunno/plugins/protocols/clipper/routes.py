@@ -13,22 +13,11 @@ import msgspec
 
 from idunno.plugins.protocols.clipper.admin import LINK, MODEL, Admin, Refused, is_version, version_name
 from idunno.plugins.protocols.clipper.meters import Meter
+from idunno.plugins.protocols.interface import serving
 from idunno.plugins.protocols.interface.cluster import Application
-from idunno.plugins.protocols.interface.data import Body, IdunnoError, InvalidArgument, NotFound, Outputs
-from idunno.plugins.protocols.interface.serving import (
-    FOR_FEEDBACK,
-    FOR_METRICS,
-    FOR_PREDICT,
-    JSON,
-    ApplicationResponse,
-    Gateway,
-    HttpPrediction,
-    HttpRoute,
-    ModelEndpoint,
-    Protocol,
-    Request,
-    Role,
-)
+from idunno.plugins.protocols.interface.data import Body, Outputs
+from idunno.plugins.protocols.interface.errors import IdunnoError, InvalidArgument, NotFound
+from idunno.plugins.protocols.interface.serving import Gateway, HttpPrediction, HttpRoute, Protocol, Request, Role
 from idunno.plugins.protocols.json_values import decode_json, json_or_text
 
 LATE: Final = "Failed to retrieve a prediction response within the specified latency SLO"
@@ -68,16 +57,16 @@ class _Feedback(msgspec.Struct):
 def routes(gateway: Gateway) -> Iterator[HttpRoute]:
     queries = Queries(gateway)
     yield from Admin(gateway).routes()
-    yield HttpRoute("GET", "/metrics", queries.metrics, Role.READER, early=True, allow=FOR_METRICS)
-    yield HttpRoute("POST", "/{name}/predict", queries.predict, Role.USER, allow=FOR_PREDICT)
-    yield HttpRoute("POST", "/{name}/update", queries.update, Role.USER, allow=FOR_FEEDBACK)
+    yield HttpRoute("GET", "/metrics", queries.metrics, Role.READER, early=True, allow=serving.FOR_METRICS)
+    yield HttpRoute("POST", "/{name}/predict", queries.predict, Role.USER, allow=serving.FOR_PREDICT)
+    yield HttpRoute("POST", "/{name}/update", queries.update, Role.USER, allow=serving.FOR_FEEDBACK)
 
 
 def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
     if isinstance(error, Refused):
-        return 400, str(error).encode(), JSON  # Clipper calls plain texts JSON, too
+        return 400, str(error).encode(), serving.JSON  # Clipper calls plain texts JSON, too
     what = "Json error" if isinstance(error, JsonError) else "Query processing error"
-    return error.http_status, msgspec.json.encode({"error": what, "cause": str(error)}), JSON
+    return error.http_status, msgspec.json.encode({"error": what, "cause": str(error)}), serving.JSON
 
 
 class Queries:
@@ -140,7 +129,7 @@ class Queries:
             self._meters[name] = Meter(self._began)
         return self._meters[name]
 
-    def _application(self, request: Request, name: str) -> tuple[ModelEndpoint, Application]:
+    def _application(self, request: Request, name: str) -> tuple[serving.ModelEndpoint, Application]:
         request.rights.check(name)
         plan = self._gateway.applications.get(name)
         if plan is None:
@@ -156,14 +145,16 @@ class Queries:
             raise InvalidArgument(f"Requested version: {version[:80]} has no container, and belongs to {found.owner}")
         return found.name
 
-    def _of_version(self, endpoint: ModelEndpoint, application: Application, version: str) -> ModelEndpoint:
+    def _of_version(
+        self, endpoint: serving.ModelEndpoint, application: Application, version: str
+    ) -> serving.ModelEndpoint:
         """The application, with that version in place of the current one."""
         model = application.labels.get(LINK, "")
         found = self._gateway.applications.get(version_name(model, version))
         if model and (found is None or not is_version(found.application) or found.application.labels[MODEL] != model):
             raise InvalidArgument(f"Requested version: {version[:80]} does not exist for model: {model}")
         if found is None:
-            return ModelEndpoint(endpoint.route, endpoint.stats, endpoint.breaker, endpoint.plan)
+            return serving.ModelEndpoint(endpoint.route, endpoint.stats, endpoint.breaker, endpoint.plan)
         return endpoint.with_stages(found.application.stages)
 
 
@@ -173,7 +164,7 @@ class _Prediction(HttpPrediction):
     meters: tuple[Meter, ...]
 
     def write(self, outputs: Outputs) -> None:
-        assert isinstance(outputs, ApplicationResponse)
+        assert isinstance(outputs, serving.ApplicationResponse)
         found: list[dict[str, Any]]
         if outputs.default:
             why = {"default_explanation": LATE if outputs.is_late else UNAVAILABLE}

@@ -10,7 +10,7 @@ from typing import Any, Final
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from google.protobuf.message import DecodeError as ProtobufError
 
-from idunno.plugins.protocols.interface.data import DecodeError
+from idunno.plugins.protocols.interface.errors import DecodeError, Unsupported
 from idunno.plugins.protocols.interface.serving import HttpRoute, Request, Role
 
 type Serve = Callable[[Request, Any], None]
@@ -123,6 +123,15 @@ MESSAGES: Final[dict[str, Any]] = {
     for service in SERVICES
     for name, message in POOL.AddSerializedFile(_file(service).SerializeToString()).message_types_by_name.items()
 }
+
+
+def streaming(path: bytes) -> tuple[bool, bool]:
+    """Whether the call's requests stream, and whether its responses do. Raises Unsupported."""
+    if path not in CALLS:
+        call = path.decode(errors="replace").removeprefix(f"/{INFERENCE}/")
+        raise Unsupported(f"unknown call {call[:80]!r}; supported: {', '.join(SERVICES[INFERENCE])}")
+    takes, gives = CALLS[path]
+    return takes.endswith("*"), gives.endswith("*")
 
 
 def route(

@@ -5,26 +5,17 @@ import math
 import struct
 from collections.abc import Iterator
 from functools import partial
-from typing import Any, Final, cast
+from typing import Any, Final
 
 import msgspec
 from google.protobuf import json_format
 
 from idunno.plugins.protocols.grpc import standard
-from idunno.plugins.protocols.grpc.connection import Call, GrpcConnection
-from idunno.plugins.protocols.grpc.messages import CALLS, INFERENCE, MESSAGES, Serve, route
-from idunno.plugins.protocols.interface.data import DEADLINE_MAX_S, InvalidArgument, Outputs, TooLarge
-from idunno.plugins.protocols.interface.serving import (
-    FOR_CALLERS,
-    FOR_PREDICT,
-    Action,
-    Gateway,
-    HttpRoute,
-    Protocol,
-    Request,
-    Role,
-    Streaming,
-)
+from idunno.plugins.protocols.grpc.messages import CALLS, INFERENCE, MESSAGES, Serve, route, streaming
+from idunno.plugins.protocols.interface import serving
+from idunno.plugins.protocols.interface.data import DEADLINE_MAX_S, Outputs
+from idunno.plugins.protocols.interface.errors import InvalidArgument, TooLarge
+from idunno.plugins.protocols.interface.serving import Gateway, HttpRoute, Protocol, Request, Role
 from idunno.plugins.protocols.oip.core.requests import AXES_MAX, ITEM_CODES, LENGTH, OUTPUTS_MAX, TYPES, datatype
 from idunno.plugins.protocols.oip.core.responses import Writer, raw_bytes
 from idunno.plugins.protocols.oip.repository import Repository
@@ -55,14 +46,14 @@ class GrpcRoutes(OipRoutes):
     def routes(self) -> Iterator[HttpRoute]:
         yield _route("ServerLive", lambda request, _: self.live(request), Role.ANYONE, early=True)
         yield _route("ServerReady", lambda request, _: self.ready(request), Role.ANYONE)
-        yield _route("ServerMetadata", lambda request, _: self.server(request), early=True, allow=FOR_CALLERS)
-        yield _route("ModelReady", _of_model(self.model_ready), allow=FOR_CALLERS)
-        yield _route("ModelMetadata", _of_model(self.model), allow=FOR_CALLERS)
-        yield _route("ModelInfer", self._infer, Role.USER, allow=FOR_PREDICT)
+        yield _route("ServerMetadata", lambda request, _: self.server(request), early=True, allow=serving.FOR_CALLERS)
+        yield _route("ModelReady", _of_model(self.model_ready), allow=serving.FOR_CALLERS)
+        yield _route("ModelMetadata", _of_model(self.model), allow=serving.FOR_CALLERS)
+        yield _route("ModelInfer", self._infer, Role.USER, allow=serving.FOR_PREDICT)
         yield _route(
             "RepositoryIndex",
             lambda request, one: self.reply(request, {"models": self.listing(request, one.ready)}),
-            allow=FOR_CALLERS,
+            allow=serving.FOR_CALLERS,
         )
         yield _route("RepositoryModelLoad", _change(self._repository.load), Role.USER)
         yield _route("RepositoryModelUnload", _change(self._repository.unload), Role.USER)
@@ -82,9 +73,9 @@ class GrpcRoutes(OipRoutes):
 class _Prediction(TensorPrediction):
     __slots__ = ()
 
-    def submit(self, streaming: Streaming = "no") -> None:
+    def submit(self, streaming: serving.Streaming = "no") -> None:
         """The call's deadline replaces the default, and competes with the parameter `timeout`."""
-        if (deadline := cast(Call, self.request).deadline) < math.inf:
+        if (deadline := self.request.deadline) < math.inf:
             self.deadline = min(deadline, self.deadline if self.has_own_deadline else self.started + DEADLINE_MAX_S)
             self.has_own_deadline = True
         super().submit(streaming)
@@ -100,7 +91,7 @@ class _Prediction(TensorPrediction):
         self.request.respond(message.SerializeToString())
 
 
-def _of_model(action: Action) -> Serve:
+def _of_model(action: serving.Action) -> Serve:
     def serve(request: Request, message: Any) -> None:
         request.rights.check(model := message.name[:200])
         action(request, model, message.version)
@@ -108,7 +99,7 @@ def _of_model(action: Action) -> Serve:
     return serve
 
 
-def _change(action: Action) -> Serve:
+def _change(action: serving.Action) -> Serve:
     def serve(request: Request, message: Any) -> None:
         # Only the names of parameters are read, so that those which cannot be followed are refused.
         request.body = msgspec.json.encode({"parameters": {one.key: "" for one in message.parameters[:OUTPUTS_MAX]}})
@@ -170,4 +161,4 @@ def _raw(tensor: Any) -> bytes:
         ) from error
 
 
-PROTOCOL: Final = Protocol(lambda gateway: GrpcRoutes(gateway).routes(), connection=GrpcConnection)
+PROTOCOL: Final = Protocol(lambda gateway: GrpcRoutes(gateway).routes(), grpc=streaming)

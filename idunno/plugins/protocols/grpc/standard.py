@@ -8,11 +8,11 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
 
-from idunno.plugins.protocols.grpc.connection import STATUSES
 from idunno.plugins.protocols.grpc.messages import HEALTH, INFERENCE, MESSAGES, POOL, REFLECTIONS, SERVICES, route
-from idunno.plugins.protocols.interface.data import NotFound, NotReady
+from idunno.plugins.protocols.interface.errors import NotFound, NotReady
 from idunno.plugins.protocols.interface.serving import Gateway, HttpRoute, Request, Role
 
+NOT_FOUND: Final = 5
 LIVENESS: Final = "liveness"
 """The service that is healthy while the process lives. The others report the node's readiness."""
 
@@ -67,7 +67,7 @@ def _reflect(request: Request, message: Any) -> None:
             file = POOL.FindFileByName(message.file_by_filename) if asked == "file_by_filename" else _file_of(message)
             found = {"file_descriptor_response": {"file_descriptor_proto": [file.serialized_pb]}}
     except KeyError:
-        found = {"error_response": {"error_code": STATUSES[404], "error_message": "there is no such file or symbol"}}
+        found = {"error_response": {"error_code": NOT_FOUND, "error_message": "there is no such file or symbol"}}
     response = MESSAGES["Reflected"](valid_host=message.host, **found)
     response.original_request.MergeFromString(request.body)
     request.stream(response.SerializeToString())

@@ -17,32 +17,18 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from idunno.plugins.protocols.interface import data
+from idunno.plugins.protocols.interface import data, serving
 from idunno.plugins.protocols.interface.cluster import ENDPOINT, SERVICE, Application, ModelInfo, Stage, Variant
-from idunno.plugins.protocols.interface.data import (
-    VERSION,
-    Body,
+from idunno.plugins.protocols.interface.data import VERSION, Body, Outputs, Signature
+from idunno.plugins.protocols.interface.errors import (
     Conflict,
     IdunnoError,
     InvalidArgument,
     ModelFailed,
     NotFound,
-    Outputs,
-    Signature,
-)
-from idunno.plugins.protocols.interface.serving import (
-    FOR_PREDICT,
-    JSON,
-    Gateway,
-    HttpPrediction,
-    HttpRoute,
-    ModelEndpoint,
-    Protocol,
-    Request,
-    Role,
     Unsupported,
-    liveness,
 )
+from idunno.plugins.protocols.interface.serving import Gateway, HttpPrediction, HttpRoute, Protocol, Request, Role
 from idunno.plugins.protocols.json_values import decode_json
 
 if TYPE_CHECKING:
@@ -72,8 +58,8 @@ class _Serve(msgspec.Struct):
 
 
 def routes(gateway: Gateway) -> Iterator[HttpRoute]:
-    serving = Serving(gateway)
-    yield liveness("/health", lambda request: request.respond(b"OK", kind=TEXT))
+    calls = Serving(gateway)
+    yield serving.liveness("/health", lambda request: request.respond(b"OK", kind=TEXT))
     yield HttpRoute(
         "GET",
         "/gateway/buildinfo",
@@ -81,14 +67,16 @@ def routes(gateway: Gateway) -> Iterator[HttpRoute]:
         Role.READER,
         early=True,
     )
-    yield HttpRoute("POST", "/gateway/application/{name}", serving.by_signature, Role.USER, allow=FOR_PREDICT)
-    yield HttpRoute("POST", "/gateway/servable/{name}", serving.by_signature, Role.USER, allow=FOR_PREDICT)
-    yield HttpRoute("POST", "/api/v1/serve/{name}", serving.endpoint, Role.USER, allow=FOR_PREDICT)
-    yield HttpRoute("POST", "/api/v1/pipelines/serve/{key}", serving.pipeline, Role.USER, allow=FOR_PREDICT)
-    yield HttpRoute("POST", "/api/v1/weightedServices/serve", serving.by_id, Role.USER, allow=FOR_PREDICT)
-    yield HttpRoute("POST", "/api/v1/modelService/serve", serving.by_id, Role.USER, allow=FOR_PREDICT)
-    yield HttpRoute("POST", "/api/v1/modelService/serve/{model}", serving.model, Role.USER, allow=FOR_PREDICT)
-    yield HttpRoute("POST", "/api/v1/modelService/serve/{model}/{version}", serving.model, Role.USER, allow=FOR_PREDICT)
+    yield HttpRoute("POST", "/gateway/application/{name}", calls.by_signature, Role.USER, allow=serving.FOR_PREDICT)
+    yield HttpRoute("POST", "/gateway/servable/{name}", calls.by_signature, Role.USER, allow=serving.FOR_PREDICT)
+    yield HttpRoute("POST", "/api/v1/serve/{name}", calls.endpoint, Role.USER, allow=serving.FOR_PREDICT)
+    yield HttpRoute("POST", "/api/v1/pipelines/serve/{key}", calls.pipeline, Role.USER, allow=serving.FOR_PREDICT)
+    yield HttpRoute("POST", "/api/v1/weightedServices/serve", calls.by_id, Role.USER, allow=serving.FOR_PREDICT)
+    yield HttpRoute("POST", "/api/v1/modelService/serve", calls.by_id, Role.USER, allow=serving.FOR_PREDICT)
+    yield HttpRoute("POST", "/api/v1/modelService/serve/{model}", calls.model, Role.USER, allow=serving.FOR_PREDICT)
+    yield HttpRoute(
+        "POST", "/api/v1/modelService/serve/{model}/{version}", calls.model, Role.USER, allow=serving.FOR_PREDICT
+    )
     for methods, path, work, role in MANAGER:
         for method in methods.split():
             yield HttpRoute(method, f"/api/v1/{path}", gateway.action(_managed(gateway, work, role)), role)
@@ -97,7 +85,7 @@ def routes(gateway: Gateway) -> Iterator[HttpRoute]:
 def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
     if isinstance(error, _V3Error):
         what = V3_ERRORS.get(error.http_status, "InternalServerError")
-        return error.http_status, msgspec.json.encode({"error": what, "information": str(error)}), JSON
+        return error.http_status, msgspec.json.encode({"error": what, "information": str(error)}), serving.JSON
     return 400 if isinstance(error, Conflict) else error.http_status, str(error).encode(), TEXT
 
 
@@ -148,13 +136,13 @@ class Serving:
         except IdunnoError as error:
             raise _V3Error(error) from error
 
-    def _with_id(self, request: Request, key: str) -> ModelEndpoint:
+    def _with_id(self, request: Request, key: str) -> serving.ModelEndpoint:
         names = (*self._gateway.applications, *self._gateway.models)
         for name in (_with_id(key, names) or {key}) if request.rights.is_limited else ():
             request.rights.check(name)
         return self._gateway.resolve(_named(key, names, "service"))
 
-    def _submit(self, request: Request, endpoint: ModelEndpoint, rows: bytes, version: int = 0) -> None:
+    def _submit(self, request: Request, endpoint: serving.ModelEndpoint, rows: bytes, version: int = 0) -> None:
         if rows.lstrip()[:1] != b"[":
             raise InvalidArgument("send the rows as a JSON list")
         _List(self._gateway.service, request, endpoint, Body(rows, "json"), version=version).submit()

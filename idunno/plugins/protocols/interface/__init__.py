@@ -1,7 +1,8 @@
 """All that a protocol may import of idunno.
 
 serving   begin here: `Protocol`, the `Gateway` that it gets, requests and predictions
-data      errors, signatures and rows. It does no I/O, so a protocol's `core/` imports only this
+errors    what it raises and catches
+data      signatures and rows. A protocol's `core/` imports only this and `errors`: they do no I/O
 cluster   for management APIs: what they need besides the Python client
-http2     for a protocol with connections of its own. It loads h2
+stored    a model's stored files and description. It loads the client
 """

@@ -10,61 +10,36 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from idunno.base.errors import IdunnoError, ModelFailed
-from idunno.gateway.access.clients import UserClients, folder_of
-from idunno.gateway.applications.core.runs import ApplicationResponse
-from idunno.gateway.applications.core.typed_outputs import plain_rows
-from idunno.gateway.http import forms
-from idunno.gateway.http.errors import MethodNotAllowed, NoRoute, Unsupported
-from idunno.gateway.http.request import JSON, REASONS, TEXT, Request, error_headers
-from idunno.gateway.http.request import refusal as usual_refusal
-from idunno.gateway.http.router import FOR_CALLERS, FOR_FEEDBACK, FOR_METRICS, FOR_PREDICT, Action, HttpRoute, liveness
-from idunno.gateway.inference.core.calls import Answered
-from idunno.gateway.inference.parameters import asks_contributions, attach_offered
-from idunno.gateway.inference.service import InferenceService, ModelEndpoint
+from idunno.gateway.access.clients import UserClients
+from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.common import metrics
-from idunno.gateway.protocols.common.bodies import content_of
-from idunno.gateway.protocols.common.notes import set_note
-from idunno.gateway.protocols.common.predictions import (
-    POLL_S,
-    HttpPrediction,
-    ReadLarge,
-    check_ready,
-    check_serves,
-    wait_for_signature,
-)
-from idunno.gateway.protocols.openai import errors as openai_errors
-from idunno.gateway.protocols.openai.routes import BOM, ApiCall, ChatCall, model_in, resolve
-from idunno.ipc.calls import Ending, Opening
+from idunno.gateway.protocols.common.predictions import POLL_S, ReadLarge, check_ready
 from idunno.scheduler.api.applications import SPREAD_NEWS
 from idunno.scheduler.api.calls import GET_MODEL, LOAD, GetModel, LoadModel, Streaming
+
+# Routes, and who may call them.
+from idunno.gateway.http.router import FOR_CALLERS, FOR_FEEDBACK, FOR_METRICS, FOR_PREDICT, Action, HttpRoute, liveness
 from idunno.wire.calls import Empty, Role
 
-if TYPE_CHECKING:
-    from idunno.plugins.protocols.interface.http2 import Site
+# Requests and responses. JSON and TEXT are content types.
+from idunno.gateway.access.clients import folder_of
+from idunno.gateway.http import forms
+from idunno.gateway.http.request import JSON, REASONS, TEXT, Request, error_headers, refusal as usual_refusal
 
-__all__ = [  # noqa: RUF022
-    "Protocol", "Gateway",
-    # Routes, and who may call them.
-    "HttpRoute", "Action", "liveness", "Role", "FOR_CALLERS", "FOR_FEEDBACK", "FOR_METRICS", "FOR_PREDICT",
-    # Requests and responses. JSON and TEXT are content types.
-    "Request", "forms", "folder_of", "JSON", "TEXT", "REASONS", "set_note",
-    # Refusals.
-    "MethodNotAllowed", "NoRoute", "Unsupported", "error_headers", "usual_refusal", "openai_errors",
-    # Predictions: subclass HttpPrediction, implement `write`, and call `submit`.
-    "HttpPrediction", "ModelEndpoint", "check_serves", "wait_for_signature", "content_of", "attach_offered",
-    "asks_contributions", "ApplicationResponse", "plain_rows", "Streaming",
-    # Predictions that are calls of the OpenAI API.
-    "ApiCall", "ChatCall", "BOM", "model_in", "Opening", "Answered", "Ending",
-]  # fmt: skip
+# Predictions: subclass one of the two classes, implement `write`, and call `submit`.
+from idunno.gateway.protocols.common.predictions import BodyPrediction, HttpPrediction
+from idunno.gateway.protocols.common.predictions import asks_contributions, check_serves, wait_for_signature
+from idunno.gateway.inference.service import ModelEndpoint
+from idunno.gateway.applications.core.runs import ApplicationResponse, plain_rows
+
+# Predictions that are calls of the OpenAI API, which models speak themselves.
+from idunno.gateway.protocols.openai.routes import ANTHROPIC, BOM, ApiCall, ChatCall, model_in, resolve
+from idunno.gateway.protocols.openai.routes import refusal as openai_refusal
 
 LOAD_POLL_S: Final = 10.0
-
-
-def _as_openai(request: Request, error: IdunnoError) -> tuple[int, bytes, bytes, bytes]:
-    return openai_errors.refusal(error)
 
 
 class Protocol(NamedTuple):
@@ -73,10 +48,10 @@ class Protocol(NamedTuple):
     routes: Callable[[Gateway], Iterable[HttpRoute]]
     refusal: Callable[[IdunnoError], tuple[int, bytes, bytes]] = usual_refusal
     """Status, body and type of an error response, at an address that has only this protocol."""
-    openai_refusal: Callable[[Request, IdunnoError], tuple[int, bytes, bytes, bytes]] = _as_openai
+    refusal_below_v1: Callable[[Request, IdunnoError], tuple[int, bytes, bytes, bytes]] = openai_refusal
     """The same with further headers, for the one protocol that shares /v1 with the OpenAI API."""
-    connection: Callable[[Site], asyncio.Protocol] | None = None
-    """In place of HTTP/1.1."""
+    grpc: Callable[[bytes], tuple[bool, bool]] = lambda path: (False, False)
+    """At a gRPC address: whether a call's requests stream, and whether its responses do."""
 
     def serve(
         self, service: InferenceService, clients: UserClients, read_large: ReadLarge, model: str = ""

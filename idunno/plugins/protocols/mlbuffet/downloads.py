@@ -9,18 +9,17 @@ from pathlib import PurePosixPath
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
-from idunno.plugins.protocols.interface.cluster import (
+from idunno.plugins.protocols.interface.cluster import check_file_name
+from idunno.plugins.protocols.interface.errors import InvalidArgument, NotFound
+from idunno.plugins.protocols.interface.serving import Request
+from idunno.plugins.protocols.interface.stored import (
     PIECE_BYTES,
     FileVersion,
     Send,
     StoredModel,
-    check_file_name,
-    only_file,
-    read_file,
     sending,
+    without_settings,
 )
-from idunno.plugins.protocols.interface.data import InvalidArgument, NotFound
-from idunno.plugins.protocols.interface.serving import Request
 
 if TYPE_CHECKING:
     from idunno.plugins.protocols.interface.cluster import Cluster
@@ -35,8 +34,13 @@ def version_number(text: str) -> int:
     return int(text)
 
 
+def _only_file(stored: StoredModel) -> FileVersion | None:
+    files = without_settings(stored.files)
+    return files[0] if len(files) == 1 else None
+
+
 def download_name(stored: StoredModel) -> str:
-    file = only_file(stored)
+    file = _only_file(stored)
     return PurePosixPath(file.path).name if file is not None else f"{stored.settings.model}.zip"
 
 
@@ -52,7 +56,7 @@ async def download(request: Request, cluster: Cluster, stored: StoredModel) -> N
     ) as send:
         if request.method == b"HEAD":
             return
-        if (file := only_file(stored)) is not None:
+        if (file := _only_file(stored)) is not None:
             await _send_file(cluster, file, send, bytes)
         else:
             await _send_archive(cluster, stored.files, send)
@@ -63,7 +67,7 @@ async def _send_file(cluster: Cluster, file: FileVersion, send: Send, convert: C
         for at in range(0, len(view), PIECE_BYTES):
             await send(convert(view[at : at + PIECE_BYTES]))
 
-    await read_file(cluster, file, take)
+    await cluster.file_client.get(file.name, lambda _, piece: take(memoryview(piece)), version=file.version)
 
 
 async def _send_archive(cluster: Cluster, files: list[FileVersion], send: Send) -> None:

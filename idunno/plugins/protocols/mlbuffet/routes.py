@@ -13,46 +13,19 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from idunno.plugins.protocols.interface.cluster import (
-    ONNX,
-    check_label,
-    deal,
-    describe,
-    description,
-    onnx_input_shape,
-    removal_in_words,
-    stored_model,
-)
-from idunno.plugins.protocols.interface.data import (
-    Body,
+from idunno.plugins.protocols.interface import serving
+from idunno.plugins.protocols.interface.cluster import ONNX, check_label, deal
+from idunno.plugins.protocols.interface.data import Body, Outputs
+from idunno.plugins.protocols.interface.errors import (
     DecodeError,
     IdunnoError,
     InvalidArgument,
     ModelFailed,
-    NotFound,
-    Outputs,
-)
-from idunno.plugins.protocols.interface.serving import (
-    FOR_CALLERS,
-    FOR_METRICS,
-    FOR_PREDICT,
-    JSON,
-    REASONS,
-    TEXT,
-    Gateway,
-    HttpPrediction,
-    HttpRoute,
-    ModelEndpoint,
     NoRoute,
-    Protocol,
-    Request,
-    Role,
-    folder_of,
-    forms,
-    liveness,
-    set_note,
-    wait_for_signature,
+    NotFound,
 )
+from idunno.plugins.protocols.interface.serving import Gateway, HttpPrediction, HttpRoute, Protocol, Request, Role
+from idunno.plugins.protocols.interface.stored import describe, description, onnx_input_shape, stored_model
 from idunno.plugins.protocols.json_values import decode_json
 from idunno.plugins.protocols.mlbuffet import downloads
 
@@ -109,10 +82,10 @@ class WrongInput(InvalidArgument):
 def routes(gateway: Gateway) -> Iterator[HttpRoute]:
     inferrer, action = Inferrer(gateway), gateway.action
     yield from inferrer.common_routes()
-    yield HttpRoute("GET", "/help", lambda request: request.respond(HELP, kind=TEXT), Role.READER, early=True)
+    yield HttpRoute("GET", "/help", lambda request: request.respond(HELP, kind=serving.TEXT), Role.READER, early=True)
     yield HttpRoute("POST", "/api/test/sendtomodelhost", action(inferrer.test_with_data), Role.READER)
     yield HttpRoute("GET", "/api/v1/updatemodels", respond, Role.READER)  # every node follows all changes by itself
-    yield HttpRoute("GET", "/api/v1/models", inferrer.names, Role.READER, allow=FOR_CALLERS)
+    yield HttpRoute("GET", "/api/v1/models", inferrer.names, Role.READER, allow=serving.FOR_CALLERS)
     yield HttpRoute("GET", "/api/v1/models/information", action(inferrer.descriptions), Role.READER)
     yield HttpRoute("GET", "/api/v1/models/{name}", inferrer.show, Role.READER)
     yield HttpRoute("PUT", "/api/v1/models/{name}", action(inferrer.upload), Role.USER)
@@ -124,7 +97,7 @@ def routes(gateway: Gateway) -> Iterator[HttpRoute]:
 def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
     status = 500 if isinstance(error, ModelFailed) else error.http_status
     text = "The requested URL was not found on the server: see /help" if isinstance(error, NoRoute) else str(error)
-    return status, _envelope(status, text), JSON
+    return status, _envelope(status, text), serving.JSON
 
 
 class Inferrer:
@@ -133,11 +106,13 @@ class Inferrer:
 
     def common_routes(self) -> Iterator[HttpRoute]:
         """Those that MLBuffet 2 has too."""
-        yield liveness("/", lambda request: respond(request, GREETING))
+        yield serving.liveness("/", lambda request: respond(request, GREETING))
         yield HttpRoute("GET", "/api/test", self.test, Role.READER)
         for method in ("GET", "POST"):
-            yield HttpRoute(method, "/api/v1/models/{name}/prediction", self.predict, Role.USER, allow=FOR_PREDICT)
-            yield HttpRoute(method, "/metrics", self.metrics, Role.READER, early=True, allow=FOR_METRICS)
+            yield HttpRoute(
+                method, "/api/v1/models/{name}/prediction", self.predict, Role.USER, allow=serving.FOR_PREDICT
+            )
+            yield HttpRoute(method, "/metrics", self.metrics, Role.READER, early=True, allow=serving.FOR_METRICS)
 
     def test(self, request: Request) -> None:
         self._counts["test_request_operations_total"] += 1
@@ -156,7 +131,7 @@ class Inferrer:
             dealt = await deal(cluster, items)
         outcomes = [f"{worker} did not acknowledge" for worker in dealt.silent]
         outcomes += [f"{worker} acknowledged {count}" for worker, count in dealt.acknowledged.items()]
-        set_note(request, "; ".join(outcomes))
+        request.set_note("; ".join(outcomes))
         if dealt.silent:
             request.respond(_envelope(500, "One or more modelhosts returned non 2XX HTTP code"), 500)
         else:
@@ -174,7 +149,7 @@ class Inferrer:
             raise request.rights.refusal()
         endpoint = self._gateway.resolve(self._found(name, applications=True))
         if endpoint.route.signature_pending:
-            return wait_for_signature(request, lambda request: self.predict(request, name))
+            return serving.wait_for_signature(request, lambda request: self.predict(request, name))
         self._counts["model_request_operations_total"] += 1
         return _Prediction(self._gateway.service, request, endpoint, _input(request)).submit()
 
@@ -230,7 +205,7 @@ class Inferrer:
         respond(request)
 
     async def delete(self, request: Request, name: str) -> None:
-        request.respond(b"", kind=TEXT, headers=await self._undeploy(request, name))
+        request.respond(b"", kind=serving.TEXT, headers=await self._undeploy(request, name))
 
     async def train(self, request: Request, name: str) -> None:
         script, requirements, dataset = training_files(request)
@@ -244,7 +219,7 @@ class Inferrer:
         shape = await asyncio.to_thread(onnx_input_shape, content) if is_onnx else []
         if len(shape) == 4 and ({shape[1], shape[3]} & {1, 3} or not any(shape[1:])):
             files[f"{PurePosixPath(name).stem}.toml"] = UNSCALED_PIXELS
-        async with folder_of(files) as folder:
+        async with serving.folder_of(files) as folder:
             info = await cluster.deploy(model, folder / name)
         await self._wait_for_route(model, info.version)
 
@@ -252,17 +227,18 @@ class Inferrer:
         """Returns a header that says what is deleted and what breaks."""
         if name not in self._gateway.models:  # a name without its extension is another model
             raise self._missing(name)
+        told: list[str] = []
         async with self._gateway.as_caller(request) as cluster:
-            removal = await cluster.undeploy(name)
+            await cluster.undeploy(name, told=told.append)
         await self._wait_for_route(name, None)
-        return b"idunno-note: %b\r\n" % removal_in_words(removal).encode()
+        return b"idunno-note: %b\r\n" % told[0].encode()
 
     async def _train(
         self, request: Request, model: str, script: tuple[str, bytes], requirements: bytes, data: Mapping[str, bytes]
     ) -> None:
         uploads = {f"script/{script[0]}": script[1], "requirements.txt": requirements}
         uploads |= {f"dataset/{name}": content for name, content in data.items()}
-        async with self._gateway.as_caller(request) as cluster, folder_of(uploads) as folder:
+        async with self._gateway.as_caller(request) as cluster, serving.folder_of(uploads) as folder:
             script_path, needs, *paths = (folder / path for path in uploads)
             info = await cluster.train(model, script_path, requirements=needs, data=paths, wait=False)
         self._counts["model_training_operations_total"] += 1
@@ -298,7 +274,7 @@ class _Prediction(HttpPrediction):
         super().failed(error)
 
 
-def _first_output(value: bytes, endpoint: ModelEndpoint) -> msgspec.Raw:
+def _first_output(value: bytes, endpoint: serving.ModelEndpoint) -> msgspec.Raw:
     """MLBuffet returns only the first output."""
     signature = endpoint.route.signature
     if signature is None or len(signature.outputs) < 2 or not value.startswith(b"{"):
@@ -343,18 +319,18 @@ def json_value(request: Request, key: str, no_json: str, no_key: str) -> bytes:
     return bytes(found[key])
 
 
-def _files(request: Request) -> dict[str, forms.Field]:
+def _files(request: Request) -> dict[str, serving.forms.Field]:
     kind = request.headers.get(b"content-type", b"")
     if not kind.lower().startswith(b"multipart/form-data"):
         return {}
-    found = [field for field in forms.fields(request.body, kind) if field.is_file]
+    found = [field for field in serving.forms.fields(request.body, kind) if field.is_file]
     files = {field.name: field for field in found}
     if len(files) < len(found):
         raise Refused("The form has several files with the same name: send one of each")
     return files
 
 
-def uploaded_model(request: Request) -> forms.Field:
+def uploaded_model(request: Request) -> serving.forms.Field:
     if (file := _files(request).get("path")) is None:
         raise Refused("No file path (named 'path') specified")
     return file
@@ -365,7 +341,7 @@ def check_extension(name: str, allowed: list[str]) -> None:
         raise WrongExtension(f"Filename extension not allowed. Please use one of these: {allowed}")
 
 
-def training_files(request: Request) -> list[forms.Field]:
+def training_files(request: Request) -> list[serving.forms.Field]:
     """Script, requirements and dataset."""
     files = _files(request)
     for field, missing in TRAINING_FILES.items():
@@ -374,7 +350,7 @@ def training_files(request: Request) -> list[forms.Field]:
     return [files[field] for field in TRAINING_FILES]
 
 
-def file_name(file: forms.Field) -> str:
+def file_name(file: serving.forms.Field) -> str:
     """Some clients send the whole path."""
     return file.file_name.replace("\\", "/").rpartition("/")[2] or file.name
 
@@ -384,7 +360,7 @@ def respond(request: Request, text: str = "", /, status: int = 200, headers: byt
 
 
 def _envelope(status: int, text: str, /, **more: Any) -> bytes:
-    name = "Unprocessable Entity" if status == 422 else REASONS.get(status, b"").decode()
+    name = "Unprocessable Entity" if status == 422 else serving.REASONS.get(status, b"").decode()
     return msgspec.json.encode({"http_status": {"code": status, "description": text or name, "name": name}, **more})
 
 

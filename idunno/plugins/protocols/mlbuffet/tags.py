@@ -9,26 +9,11 @@ from datetime import datetime
 from pathlib import PurePosixPath
 from typing import Final
 
-from idunno.plugins.protocols.interface.cluster import (
-    check_description,
-    check_label,
-    describe,
-    description,
-    roll_back,
-    stored_model,
-)
-from idunno.plugins.protocols.interface.data import InvalidArgument
-from idunno.plugins.protocols.interface.serving import (
-    FOR_CALLERS,
-    TEXT,
-    Gateway,
-    HttpRoute,
-    Protocol,
-    Request,
-    Role,
-    Unsupported,
-    forms,
-)
+from idunno.plugins.protocols.interface import serving
+from idunno.plugins.protocols.interface.cluster import check_label, roll_back
+from idunno.plugins.protocols.interface.errors import InvalidArgument, Unsupported
+from idunno.plugins.protocols.interface.serving import Gateway, HttpRoute, Protocol, Request, Role
+from idunno.plugins.protocols.interface.stored import check_description, describe, description, stored_model
 from idunno.plugins.protocols.json_values import decode_json
 from idunno.plugins.protocols.mlbuffet import downloads
 from idunno.plugins.protocols.mlbuffet.routes import (
@@ -78,13 +63,13 @@ found[0].rename(found[0].with_name({expected!r}))
 def routes(gateway: Gateway) -> Iterator[HttpRoute]:
     tags, action = Tags(gateway), gateway.action
     yield from tags.common_routes()
-    yield HttpRoute("GET", "/help", lambda request: request.respond(HELP, kind=TEXT), Role.READER, early=True)
+    yield HttpRoute("GET", "/help", lambda request: request.respond(HELP, kind=serving.TEXT), Role.READER, early=True)
     yield HttpRoute(
         "GET",
         "/api/v1/models",
         lambda request: tags.names(request, "Tag list provided"),
         Role.READER,
-        allow=FOR_CALLERS,
+        allow=serving.FOR_CALLERS,
     )
     yield HttpRoute("GET", "/api/v1/models/{name}", action(tags.download), Role.READER)
     yield HttpRoute("POST", "/api/v1/models/{name}", action(tags.add_version), Role.USER)
@@ -98,7 +83,9 @@ class Tags(Inferrer):
     async def add_version(self, request: Request, name: str) -> None:
         file = uploaded_model(request)
         check_extension(file_name(file), EXTENSIONS)
-        form = {field.name: field.content for field in forms.fields(request.body, request.headers[b"content-type"])}
+        form = {
+            field.name: field.content for field in serving.forms.fields(request.body, request.headers[b"content-type"])
+        }
         try:
             summary = check_description(form.get("model_description", b"No description provided").decode())
         except (UnicodeDecodeError, InvalidArgument) as error:

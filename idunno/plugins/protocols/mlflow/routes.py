@@ -11,34 +11,17 @@ from typing import Final
 
 import msgspec
 
-from idunno.plugins.protocols.interface.data import (
-    Body,
-    IdunnoError,
-    ModelFailed,
-    NotReady,
-    Outputs,
-    PackedRows,
-    Signature,
-    declares_tensors,
-    invocations,
-)
+from idunno.plugins.protocols.interface import serving
+from idunno.plugins.protocols.interface.data import Body, Outputs, Signature, declares_tensors, invocations
+from idunno.plugins.protocols.interface.errors import IdunnoError, ModelFailed, NotReady
 from idunno.plugins.protocols.interface.serving import (
-    FOR_PREDICT,
-    JSON,
-    TEXT,
+    BodyPrediction,
     Gateway,
     HttpPrediction,
     HttpRoute,
-    ModelEndpoint,
     Protocol,
     Request,
     Role,
-    asks_contributions,
-    attach_offered,
-    check_serves,
-    content_of,
-    error_headers,
-    wait_for_signature,
 )
 
 PROTOCOL_VERSION: Final = "2.0.0"
@@ -69,12 +52,12 @@ def routes(gateway: Gateway) -> Iterator[HttpRoute]:
         ("GET", "version", _version, Role.READER),
     ):
         serve = partial(_serve, action=action, gateway=gateway, model=model, is_public=role is Role.ANYONE)
-        yield HttpRoute(method, f"{prefix}/{path}", serve, role, allow=FOR_PREDICT)
+        yield HttpRoute(method, f"{prefix}/{path}", serve, role, allow=serving.FOR_PREDICT)
 
 
 def _serve(
     request: Request,
-    action: Callable[[Request, Gateway, ModelEndpoint], None],
+    action: Callable[[Request, Gateway, serving.ModelEndpoint], None],
     gateway: Gateway,
     model: str,
     is_public: bool,
@@ -84,7 +67,7 @@ def _serve(
             request.rights.check(model)
         endpoint = gateway.resolve(model)
         if endpoint.route.signature_pending:
-            wait_for_signature(
+            serving.wait_for_signature(
                 request, partial(_serve, action=action, gateway=gateway, model=model, is_public=is_public)
             )
         else:
@@ -100,21 +83,26 @@ def _refuse(request: Request, error: IdunnoError) -> None:
     )
     body = msgspec.json.encode({"error_code": code, "message": message}) if code else message.encode()
     if not request.is_over:
-        request.respond(body, status if 400 <= status < 600 else 500, JSON if code else TEXT, error_headers(error))
+        request.respond(
+            body,
+            status if 400 <= status < 600 else 500,
+            serving.JSON if code else serving.TEXT,
+            serving.error_headers(error),
+        )
 
 
-def _ping(request: Request, gateway: Gateway, endpoint: ModelEndpoint) -> None:
+def _ping(request: Request, gateway: Gateway, endpoint: serving.ModelEndpoint) -> None:
     gateway.check_ready(request)
-    check_serves(endpoint.route)
+    serving.check_serves(endpoint.route)
     request.respond(b"\n")
 
 
-def _version(request: Request, gateway: Gateway, endpoint: ModelEndpoint) -> None:
+def _version(request: Request, gateway: Gateway, endpoint: serving.ModelEndpoint) -> None:
     signature = endpoint.route.signature
     request.respond(((signature is not None and signature.mlflow_version) or PROTOCOL_VERSION).encode())
 
 
-def _invoke(request: Request, gateway: Gateway, endpoint: ModelEndpoint) -> None:
+def _invoke(request: Request, gateway: Gateway, endpoint: serving.ModelEndpoint) -> None:
     try:
         prediction = _read(request, gateway, endpoint)
     except IdunnoError as error:
@@ -123,16 +111,16 @@ def _invoke(request: Request, gateway: Gateway, endpoint: ModelEndpoint) -> None
     prediction.submit()
 
 
-def _read(request: Request, gateway: Gateway, endpoint: ModelEndpoint) -> HttpPrediction:
+def _read(request: Request, gateway: Gateway, endpoint: serving.ModelEndpoint) -> HttpPrediction:
     signature, is_application = endpoint.route.signature, not endpoint.route.version
     if signature is None and not is_application:
-        check_serves(endpoint.route)
+        serving.check_serves(endpoint.route)
         raise NotReady(f"this node does not know the signature of {endpoint.route.model} yet: try again")
     # MLflow's own code cannot add contributions.
     by_mlflow = (
         signature is not None
         and _is_mlflow(signature)
-        and not asks_contributions(endpoint.route, request.target, request.body)
+        and not serving.asks_contributions(endpoint.route, request.target, request.body)
     )
     prediction = (_OfMlflow if by_mlflow else _OfRows)(gateway.service, request, endpoint, Body(b""))
     prediction.content = prediction.repack(endpoint)
@@ -146,12 +134,8 @@ def _is_mlflow(signature: Signature) -> bool:
     return signature.kind == "mlflow" or (signature.kind == "mlserver" and signature.inputs[0].meaning != "request")
 
 
-class _OfRows(HttpPrediction):
+class _OfRows(BodyPrediction):
     __slots__ = ()
-
-    def repack(self, endpoint: ModelEndpoint) -> PackedRows | Body:
-        content, self.note = content_of(self.service, self.request, endpoint)
-        return content
 
     def write_error(self, error: IdunnoError) -> None:
         _refuse(self.request, error)
@@ -173,12 +157,10 @@ class _OfRows(HttpPrediction):
 class _OfMlflow(_OfRows):
     __slots__ = ()
 
-    def repack(self, endpoint: ModelEndpoint) -> Body:
+    def repack(self, endpoint: serving.ModelEndpoint) -> Body:
         request = self.request
         kind = request.headers.get(b"content-type", b"")[:CONTENT_TYPE_BYTES_MAX].decode("latin-1") or "none"
-        content = Body(request.body, "", invocations.encode_options(kind))
-        content, self.note = attach_offered(self.service, endpoint, content, {}, request.target)
-        return content
+        return self.attach(endpoint, Body(request.body, "", invocations.encode_options(kind)), {})
 
     def body(self, outputs: Outputs) -> bytes:
         return invocations.decode_response(outputs.values[0])

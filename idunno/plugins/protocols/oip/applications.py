@@ -12,16 +12,8 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from idunno.plugins.protocols.interface.data import (
-    JSON,
-    TEXT,
-    Outputs,
-    Signature,
-    Tensor,
-    TensorSpec,
-    TooLarge,
-    join_notes,
-)
+from idunno.plugins.protocols.interface.data import JSON, TEXT, Outputs, Signature, Tensor, TensorSpec, join_notes
+from idunno.plugins.protocols.interface.errors import TooLarge
 from idunno.plugins.protocols.interface.serving import ApplicationResponse, Gateway, ModelEndpoint, plain_rows
 from idunno.plugins.protocols.oip.core.requests import APPLICATION
 

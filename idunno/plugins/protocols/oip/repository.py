@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import Final
 
-from idunno.plugins.protocols.interface.data import DeadlineExceeded
+from idunno.plugins.protocols.interface.errors import DeadlineExceeded
 from idunno.plugins.protocols.interface.serving import Gateway, HttpRoute, Protocol, Request, Role, folder_of
 from idunno.plugins.protocols.oip.core.load_files import load_files
 

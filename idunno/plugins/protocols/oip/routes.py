@@ -12,37 +12,10 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.plugins.protocols.interface.data import (
-    DEADLINE_MAX_S,
-    VERSION,
-    Body,
-    IdunnoError,
-    InvalidArgument,
-    ModelRoute,
-    NotFound,
-    Outputs,
-    PackedRows,
-    TooLarge,
-    parts_of,
-)
-from idunno.plugins.protocols.interface.serving import (
-    FOR_CALLERS,
-    FOR_METRICS,
-    FOR_PREDICT,
-    JSON,
-    Gateway,
-    HttpPrediction,
-    HttpRoute,
-    ModelEndpoint,
-    Protocol,
-    Request,
-    Role,
-    Unsupported,
-    attach_offered,
-    check_serves,
-    liveness,
-    wait_for_signature,
-)
+from idunno.plugins.protocols.interface import data, serving
+from idunno.plugins.protocols.interface.data import Body, ModelRoute, Outputs, PackedRows
+from idunno.plugins.protocols.interface.errors import IdunnoError, InvalidArgument, NotFound, TooLarge, Unsupported
+from idunno.plugins.protocols.interface.serving import Gateway, HttpPrediction, HttpRoute, Protocol, Request, Role
 from idunno.plugins.protocols.oip import compression
 from idunno.plugins.protocols.oip.applications import as_tensors, endpoint_of
 from idunno.plugins.protocols.oip.core import large_requests
@@ -67,23 +40,23 @@ class OipRoutes:
         request.respond_json(document)
 
     def routes(self) -> Iterator[HttpRoute]:
-        yield HttpRoute("GET", "/v2", self.server, Role.READER, early=True, allow=FOR_CALLERS)
-        yield liveness("/v2/health/live", self.live)
+        yield HttpRoute("GET", "/v2", self.server, Role.READER, early=True, allow=serving.FOR_CALLERS)
+        yield serving.liveness("/v2/health/live", self.live)
         yield HttpRoute("GET", "/v2/health/ready", self.ready, Role.ANYONE)
-        yield HttpRoute("GET", "/v2/models", self.models, Role.READER, allow=FOR_CALLERS)
-        yield HttpRoute("GET", "/v2/models/stats", self.all_statistics, Role.READER, allow=FOR_METRICS)
+        yield HttpRoute("GET", "/v2/models", self.models, Role.READER, allow=serving.FOR_CALLERS)
+        yield HttpRoute("GET", "/v2/models/stats", self.all_statistics, Role.READER, allow=serving.FOR_METRICS)
         for model in ("/v2/models/{model}", "/v2/models/{model}/versions/{version}"):
-            yield HttpRoute("GET", model, self.model, Role.READER, allow=FOR_CALLERS)
-            yield HttpRoute("GET", f"{model}/ready", self.model_ready, Role.READER, allow=FOR_CALLERS)
-            yield HttpRoute("POST", f"{model}/infer", self.infer, Role.USER, allow=FOR_PREDICT)
-            yield HttpRoute("GET", f"{model}/stats", self.statistics, Role.READER, allow=FOR_METRICS)
-            yield HttpRoute("GET", f"{model}/config", self.config, Role.READER, allow=FOR_CALLERS)
-        yield HttpRoute("POST", "/v2/repository/index", self.index, Role.READER, allow=FOR_CALLERS)
+            yield HttpRoute("GET", model, self.model, Role.READER, allow=serving.FOR_CALLERS)
+            yield HttpRoute("GET", f"{model}/ready", self.model_ready, Role.READER, allow=serving.FOR_CALLERS)
+            yield HttpRoute("POST", f"{model}/infer", self.infer, Role.USER, allow=serving.FOR_PREDICT)
+            yield HttpRoute("GET", f"{model}/stats", self.statistics, Role.READER, allow=serving.FOR_METRICS)
+            yield HttpRoute("GET", f"{model}/config", self.config, Role.READER, allow=serving.FOR_CALLERS)
+        yield HttpRoute("POST", "/v2/repository/index", self.index, Role.READER, allow=serving.FOR_CALLERS)
 
     # -- the server --------------------------------------------------------------------------------
 
     def server(self, request: Request) -> None:
-        self.reply(request, {"name": "idunno", "version": VERSION, "extensions": EXTENSIONS})
+        self.reply(request, {"name": "idunno", "version": data.VERSION, "extensions": EXTENSIONS})
 
     def live(self, request: Request) -> None:
         self.reply(request, {"live": True})
@@ -100,11 +73,11 @@ class OipRoutes:
     def model(self, request: Request, model: str, version: str = "") -> None:
         route = self._serving_route(model, version)
         if route.signature_pending:
-            return wait_for_signature(request, lambda request: self.model(request, model, version))
+            return serving.wait_for_signature(request, lambda request: self.model(request, model, version))
         return self.reply(request, oip.metadata(route))
 
     def model_ready(self, request: Request, model: str, version: str = "") -> None:
-        check_serves(self._serving_route(model, version))
+        serving.check_serves(self._serving_route(model, version))
         self.reply(request, {"name": model, "ready": True})
 
     def config(self, request: Request, model: str, version: str = "") -> None:
@@ -123,7 +96,7 @@ class OipRoutes:
             number = _version_number(endpoint.route, version)
             endpoint = self._gateway.endpoint(model, number)
         if endpoint.route.signature_pending:
-            return wait_for_signature(request, lambda _: self.submit(kind, request, model, version, json_size))
+            return serving.wait_for_signature(request, lambda _: self.submit(kind, request, model, version, json_size))
         values = not endpoint.route.version  # it is an application
         tensors = kind(self._gateway.service, request, endpoint, _UNREAD, number, values)  # keywords would cost a dict
         tensors.json_size = json_size
@@ -203,7 +176,7 @@ class TensorPrediction(HttpPrediction):
     stated_version: str
     wants_blocks = True
 
-    def repack(self, endpoint: ModelEndpoint) -> PackedRows | Body | None:
+    def repack(self, endpoint: serving.ModelEndpoint) -> PackedRows | Body | None:
         """None: the request is too large to be read while others wait."""
         body, json_size = self.request.body, self.json_size
         reader: oip.Reader = endpoint.codecs[oip.Reader]
@@ -228,20 +201,20 @@ class TensorPrediction(HttpPrediction):
             self.content = self._apply_parameters(self.endpoint, content)
         except IdunnoError as error:
             return self.failed(error)
-        request.connection.hold(request, sum(map(len, parts_of(self.content))))
+        request.connection.hold(request, sum(map(len, data.parts_of(self.content))))
         return request.handle(lambda _: self.submit())
 
-    def _apply_parameters(self, endpoint: ModelEndpoint, content: PackedRows | Body) -> PackedRows | Body:
+    def _apply_parameters(self, endpoint: serving.ModelEndpoint, content: PackedRows | Body) -> PackedRows | Body:
         """Follow the protocol's parameters, and attach the others to the content. Raises
         InvalidArgument, TooLarge."""
         timeout_us, target = (self._parsed.parameters or {}).get("timeout"), self.request.target
         if isinstance(timeout_us, int) and timeout_us > 0:
-            self.deadline = self.started + min(timeout_us, DEADLINE_MAX_S * 1e6) / 1e6
+            self.deadline = self.started + min(timeout_us, data.DEADLINE_MAX_S * 1e6) / 1e6
             self.has_own_deadline = True
         offered = {} if oip.takes_requests(endpoint.route.signature) else oip.model_parameters(self._parsed)
         self.note = ""
         if offered or b"?" in target:
-            content, self.note = attach_offered(self.service, endpoint, content, offered, target)
+            content = self.attach(endpoint, content, offered)
         return content
 
     def write(self, outputs: Outputs) -> None:
@@ -267,8 +240,8 @@ class TensorPrediction(HttpPrediction):
         """Raises NotFound."""
         endpoint = self.endpoint
         if version != endpoint.route.version:  # it was replaced meanwhile, or is a canary
-            serving = self.service.endpoint(self.model)
-            endpoint = serving.others.get(version, serving)
+            current = self.service.endpoint(self.model)
+            endpoint = current.others.get(version, current)
         writer: Writer = endpoint.codecs[Writer]
         return writer
 
@@ -278,7 +251,7 @@ class TensorPrediction(HttpPrediction):
         if json_size is None:
             if len(body) < compression.COMPRESSED_BYTES_MIN:
                 return self.request.respond(body)
-            return compression.respond(self.request, body, JSON)
+            return compression.respond(self.request, body, serving.JSON)
         header = b"%b: %d\r\n" % (_JSON_SIZE, json_size)
         return compression.respond(self.request, body, b"application/octet-stream", header)
 

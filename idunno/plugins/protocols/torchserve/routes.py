@@ -13,31 +13,10 @@ from typing import Final
 
 import msgspec
 
-from idunno.plugins.protocols.interface.data import (
-    Body,
-    IdunnoError,
-    ModelFailed,
-    ModelRoute,
-    NotFound,
-    Outputs,
-    PackedRows,
-)
-from idunno.plugins.protocols.interface.serving import (
-    FOR_CALLERS,
-    FOR_PREDICT,
-    JSON,
-    TEXT,
-    Gateway,
-    HttpPrediction,
-    HttpRoute,
-    ModelEndpoint,
-    NoRoute,
-    Protocol,
-    Request,
-    Role,
-    content_of,
-    wait_for_signature,
-)
+from idunno.plugins.protocols.interface import serving
+from idunno.plugins.protocols.interface.data import Body, ModelRoute, Outputs
+from idunno.plugins.protocols.interface.errors import IdunnoError, ModelFailed, NoRoute, NotFound
+from idunno.plugins.protocols.interface.serving import BodyPrediction, Gateway, HttpRoute, Protocol, Request, Role
 
 BINARY: Final = b"application/octet-stream"
 EXCEPTIONS: Final = {
@@ -59,10 +38,10 @@ class _Bytes(msgspec.Struct, forbid_unknown_fields=True):
 
 def routes(gateway: Gateway) -> Iterator[HttpRoute]:
     yield HttpRoute("GET", "/ping", partial(_ping, gateway=gateway), Role.ANYONE)
-    yield HttpRoute("GET", "/models", partial(_list, gateway=gateway), Role.READER, allow=FOR_CALLERS)
+    yield HttpRoute("GET", "/models", partial(_list, gateway=gateway), Role.READER, allow=serving.FOR_CALLERS)
     for method in ("POST", "PUT"):  # the `curl -T` of its manual is a PUT
         for path in ("/predictions/{model}", "/predictions/{model}/{version}"):
-            yield HttpRoute(method, path, partial(_predict, gateway=gateway), Role.USER, allow=FOR_PREDICT)
+            yield HttpRoute(method, path, partial(_predict, gateway=gateway), Role.USER, allow=serving.FOR_PREDICT)
 
 
 def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
@@ -74,7 +53,7 @@ def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
     elif isinstance(error, NoRoute):
         name = "ResourceNotFoundException"
         error = NoRoute("this address has /ping, /models and /predictions/NAME")
-    return status, msgspec.json.encode({"code": status, "type": name, "message": str(error)}), JSON
+    return status, msgspec.json.encode({"code": status, "type": name, "message": str(error)}), serving.JSON
 
 
 def _ping(request: Request, gateway: Gateway) -> None:
@@ -93,14 +72,13 @@ def _predict(request: Request, gateway: Gateway, model: str, version: str = "") 
     if version:
         versions = (endpoint.route, *endpoint.route.others)
         if any(route.signature_pending for route in versions):
-            return wait_for_signature(request, partial(_predict, gateway=gateway, model=model, version=version))
+            return serving.wait_for_signature(request, partial(_predict, gateway=gateway, model=model, version=version))
         number = next((route.version for route in versions if version in _names(route)), 0)
         if not number:
             raise NoVersion(f"model {model} serves version {_names(endpoint.route)[0]}, not {version[:40]}")
         endpoint = gateway.endpoint(model, number)
-    content, note = content_of(gateway.service, request, endpoint)
-    prediction = _Prediction(gateway.service, request, endpoint, content, number)
-    prediction.note = note
+    prediction = _Prediction(gateway.service, request, endpoint, Body(b""), number)
+    prediction.content = prediction.repack(endpoint)
     return prediction.submit()
 
 
@@ -111,12 +89,8 @@ def _names(route: ModelRoute) -> tuple[str, ...]:
     return (stated,) if stated else (f"{route.version}.0", str(route.version))
 
 
-class _Prediction(HttpPrediction):
+class _Prediction(BodyPrediction):
     __slots__ = ()
-
-    def repack(self, endpoint: ModelEndpoint) -> PackedRows | Body:
-        content, self.note = content_of(self.service, self.request, endpoint)
-        return content
 
     def write(self, outputs: Outputs) -> None:
         output = outputs.values[0] if len(outputs.values) == 1 else b"[%b]" % b",".join(outputs.values)
@@ -127,13 +101,13 @@ class _Prediction(HttpPrediction):
 def _as_returned(output: bytes) -> tuple[bytes, bytes]:
     """Content and type of what the handler has returned."""
     if output.startswith(b'"'):
-        return msgspec.json.decode(output, type=str).encode(), TEXT
+        return msgspec.json.decode(output, type=str).encode(), serving.TEXT
     if output.startswith(b'{"b64":'):
         try:
             return base64.b64decode(msgspec.json.decode(output, type=_Bytes).b64, validate=True), BINARY
         except ValueError, msgspec.ValidationError:  # an object of the model's own
-            return output, JSON
-    return output, JSON
+            return output, serving.JSON
+    return output, serving.JSON
 
 
 PROTOCOL: Final = Protocol(routes, refusal)

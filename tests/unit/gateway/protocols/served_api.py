@@ -10,7 +10,7 @@ import msgspec
 
 from idunno.gateway.channels.channel import _split_response, finish
 from idunno.gateway.inference.core.request import RoundTrip
-from idunno.gateway.protocols.openai import errors
+from idunno.gateway.protocols.openai.routes import PREFIX
 from idunno.models import openai
 from idunno.models.openai import WAIT, Reply
 from idunno.models.signature import Signature
@@ -30,7 +30,7 @@ class Api(World):
 
     def __init__(self):
         super().__init__(holds=True)
-        self.site.below = errors.PREFIX, refusal
+        self.site.below = PREFIX, refusal
         route = self.predictions.routes["words"]
         endpoints = openai.CHAT, openai.TRANSCRIPTIONS
         signature = msgspec.structs.replace(route.signature, endpoints=endpoints, source="hf:Org/Words@abc")

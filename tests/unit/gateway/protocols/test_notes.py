@@ -7,7 +7,7 @@ from urllib.parse import unquote
 import pytest
 from msgspec.structs import replace
 
-from idunno.gateway.protocols.common.notes import HEADER_BYTES_MAX
+from idunno.gateway.http.request import NOTE_BYTES_MAX
 from idunno.scheduler.api.applications import Application, Stage, Variant
 from tests.unit.gateway.protocols.echo_models import ECHO, TENSORS, Models
 
@@ -47,7 +47,7 @@ async def test_a_body_has_the_whole_note_and_a_header_is_cut_between_characters(
     models.note = "é" * 999
     assert models.ask("/v2/models/echo/infer", TENSORS)[1]["parameters"] == {"warning": models.note}
     assert models.ask("/models/echo", "hi")[1]["note"] == models.note
-    assert len(models.headers["idunno-note"]) < HEADER_BYTES_MAX + 10
+    assert len(models.headers["idunno-note"]) < NOTE_BYTES_MAX + 10
     assert set(unquote(models.headers["idunno-note"]).partition("%")[0].rstrip(".")) == {"é"}
 
 

@@ -16,7 +16,8 @@ import msgspec
 from msgspec import UNSET, Struct
 
 from idunno.plugins.protocols.chat_apis.core.requests import Json
-from idunno.plugins.protocols.interface.data import ApiError, IdunnoError, join_notes
+from idunno.plugins.protocols.interface.data import join_notes
+from idunno.plugins.protocols.interface.errors import ApiError, IdunnoError
 from idunno.plugins.protocols.json_values import decode_json
 
 CHARACTERS_MAX: Final = 4 * 2**20

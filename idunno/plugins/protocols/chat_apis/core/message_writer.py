@@ -9,7 +9,8 @@ import msgspec
 from idunno.plugins.protocols.chat_apis.core.answers import Block, Events, Writer, bad_answer
 from idunno.plugins.protocols.chat_apis.core.messages import MessagesRequest
 from idunno.plugins.protocols.chat_apis.core.requests import Json
-from idunno.plugins.protocols.interface.data import IdunnoError, join_notes, openai
+from idunno.plugins.protocols.interface.data import join_notes, openai
+from idunno.plugins.protocols.interface.errors import IdunnoError
 
 SIGNATURE: Final = "unsigned"
 """Clients drop thinking without a signature. It is never checked."""

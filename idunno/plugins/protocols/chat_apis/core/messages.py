@@ -18,7 +18,8 @@ from idunno.plugins.protocols.chat_apis.core.requests import (
     text_part,
     unsupported,
 )
-from idunno.plugins.protocols.interface.data import ApiError, openai, request_fields
+from idunno.plugins.protocols.interface.data import openai, request_fields
+from idunno.plugins.protocols.interface.errors import ApiError
 
 _NOT_IMPLEMENTED: Final = dict.fromkeys(
     ("container", "mcp_servers", "compaction", "thread", "resumption", "fallbacks"), ()

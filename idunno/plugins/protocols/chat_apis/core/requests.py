@@ -9,7 +9,8 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.plugins.protocols.interface.data import ApiError, request_fields
+from idunno.plugins.protocols.interface.data import request_fields
+from idunno.plugins.protocols.interface.errors import ApiError
 
 type Json = dict[str, Any]
 type Content = str | list[Json]

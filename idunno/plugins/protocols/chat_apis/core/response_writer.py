@@ -11,7 +11,8 @@ from idunno.plugins.protocols.chat_apis.core import responses
 from idunno.plugins.protocols.chat_apis.core.answers import Block, Events, Writer, bad_answer
 from idunno.plugins.protocols.chat_apis.core.requests import Json, given
 from idunno.plugins.protocols.chat_apis.core.responses import CustomTool, Function, ResponsesRequest
-from idunno.plugins.protocols.interface.data import IdunnoError, openai
+from idunno.plugins.protocols.interface.data import openai
+from idunno.plugins.protocols.interface.errors import IdunnoError
 
 _ECHOED: Final[Json] = {
     **dict.fromkeys(("model", "instructions", "max_output_tokens", "temperature", "top_p", "reasoning")),

@@ -21,7 +21,8 @@ from idunno.plugins.protocols.chat_apis.core.requests import (
     text_part,
     unsupported,
 )
-from idunno.plugins.protocols.interface.data import ApiError, request_fields
+from idunno.plugins.protocols.interface.data import request_fields
+from idunno.plugins.protocols.interface.errors import ApiError
 
 _NEED_STATE: Final = dict.fromkeys(("previous_response_id", "conversation", "prompt"), ())
 _NOT_IMPLEMENTED: Final[request_fields.Defaults] = {

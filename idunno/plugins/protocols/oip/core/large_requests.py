@@ -9,7 +9,8 @@ from typing import Any
 
 import msgspec
 
-from idunno.plugins.protocols.interface.data import Body, ModelRoute, PackedRows, TooLarge
+from idunno.plugins.protocols.interface.data import Body, ModelRoute, PackedRows
+from idunno.plugins.protocols.interface.errors import TooLarge
 from idunno.plugins.protocols.oip.core import requests as oip
 
 

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.plugins.protocols.interface.data import InvalidArgument
+from idunno.plugins.protocols.interface.errors import InvalidArgument
 from idunno.plugins.protocols.json_values import decode_json
 
 FILE: Final = "file:"

@@ -30,19 +30,16 @@ from idunno.plugins.protocols.interface.data import (
     STRUCT_CODES,
     TEXT,
     Body,
-    DecodeError,
-    InvalidArgument,
     ModelRoute,
-    NotReady,
     PackedRows,
     Signature,
     TensorSpec,
-    TooLarge,
     declares_tensors,
     row_size,
     takes_raw,
     typed_json_kind,
 )
+from idunno.plugins.protocols.interface.errors import DecodeError, InvalidArgument, NotReady, TooLarge
 from idunno.plugins.protocols.json_values import json_or_text
 
 DATATYPES: Final = {

@@ -16,14 +16,13 @@ import msgspec
 from idunno.plugins.protocols.interface.data import (
     ITEM_BYTES,
     TEXT,
-    InvalidArgument,
-    ModelFailed,
     ModelRoute,
     Outputs,
     Tensor,
     call_timeout_s,
-    how_to_raise,
+    call_timeout_warning,
 )
+from idunno.plugins.protocols.interface.errors import InvalidArgument, ModelFailed
 from idunno.plugins.protocols.oip.core.requests import (
     ITEM_CODES,
     LENGTH,
@@ -57,12 +56,8 @@ class Writer:
         self._start = b'{"model_name":%b,"model_version":' % _encode(route.model)
         self._is_mlserver = route.signature is not None and route.signature.kind == "mlserver"
         self._has_mlserver_output = has_mlserver_output(route.signature)
-        call_s = call_timeout_s(route.signature)
-        self._call_us = math.inf if route.signature is None else call_s * 1e6
-        self._warning = (
-            f"a call of this model times out after {call_s:g} s, before this request's timeout; "
-            f"{how_to_raise('timeout', route.model)}"
-        )
+        self._call_us = math.inf if route.signature is None else call_timeout_s(route.signature) * 1e6
+        self._warning = call_timeout_warning(route.signature, route.model)
         self._heads: dict[tuple[str, str, tuple[int, ...]], tuple[bytes, Callable[[bytes], object]]] = {}
 
     def write(self, request: ParsedRequest, outputs: Outputs, version: str = "") -> tuple[bytes, int | None]:

@@ -11,9 +11,9 @@ import h2.connection
 import h2.events
 
 from idunno.gateway.control.messages import Address
+from idunno.gateway.http2.grpc import GrpcConnection
 from idunno.gateway.server import HttpServer
-from idunno.plugins.protocols.grpc.connection import GrpcConnection
-from idunno.plugins.protocols.grpc.messages import MESSAGES
+from idunno.plugins.protocols.grpc.messages import MESSAGES, streaming
 from tests.support.fake_models import FakePredictions
 from tests.unit.gateway.transport import Transport
 
@@ -35,7 +35,7 @@ class Client:
     def __init__(self, *, holds: bool = False, is_open: bool = False) -> None:
         self.predictions = FakePredictions(holds=holds)
         self.site = HttpServer(self.predictions, address=Address("grpc", is_open))._site
-        self.transport, self.server, self.h2 = Transport(), GrpcConnection(self.site), Http2()
+        self.transport, self.server, self.h2 = Transport(), GrpcConnection(self.site, streaming), Http2()
         self.server.connection_made(self.transport)
         self.h2.initiate_connection()
         self.headers: dict[bytes, bytes] = {}

@@ -13,8 +13,8 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
 from idunno.gateway.http import config
 from idunno.gateway.http2.connection import LAST_STREAM
+from idunno.gateway.http2.grpc import STREAMING_MAX
 from idunno.gateway.inference.core.request import DEADLINE_MAX_S
-from idunno.plugins.protocols.grpc.connection import STREAMING_MAX
 from idunno.plugins.protocols.grpc.messages import MESSAGES
 from idunno.plugins.protocols.grpc.routes import _as_binary_request
 from tests.unit.plugins.protocols.grpc.grpc_client import Client, infer

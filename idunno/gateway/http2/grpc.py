@@ -15,8 +15,7 @@ from urllib.parse import quote
 
 from h2.settings import SettingCodes
 
-from idunno.plugins.protocols.grpc.messages import CALLS, INFERENCE, SERVICES
-from idunno.plugins.protocols.interface.data import (
+from idunno.base.errors import (
     DeadlineExceeded,
     DecodeError,
     Exhausted,
@@ -25,15 +24,12 @@ from idunno.plugins.protocols.interface.data import (
     NotReady,
     TooLarge,
 )
-from idunno.plugins.protocols.interface.http2 import (
-    WINDOW_BYTES,
-    Http2Connection,
-    Site,
-    config,
-    next_deadline,
-    too_slow,
-)
-from idunno.plugins.protocols.interface.serving import Request, Unsupported
+from idunno.gateway.http import config
+from idunno.gateway.http.errors import Unsupported
+from idunno.gateway.http.intake import next_deadline, too_slow
+from idunno.gateway.http.request import Request
+from idunno.gateway.http.site import Site
+from idunno.gateway.http2.connection import WINDOW_BYTES, Http2Connection
 
 STATUSES: Final = {400: 3, 401: 16, 403: 7, 404: 5, 408: 4, 409: 10, 413: 8, 429: 8, 501: 12, 503: 14, 504: 4}
 """gRPC status by HTTP status. Any other is INTERNAL."""
@@ -61,15 +57,17 @@ class Call(Request):
     call lasts as long as the connection."""
 
     __slots__ = (
-        *("deadline", "has_headers", "number", "parts", "read_by", "received", "since", "takes", "trailers", "unsent"),
+        *("deadline", "has_headers", "number", "parts", "read_by", "received", "since", "streams_back", "streams_in"),
+        *("trailers", "unsent"),
     )
 
     def __init__(self, connection: GrpcConnection, number: int, site: Site) -> None:
         super().__init__(cast(Any, connection), site.memory.common.small, site.clock())
         self.number, self.since = number, site.now
         self.read_by = site.now + config.PAUSE_S  # the deadline for more of its requests
-        self.deadline = math.inf  # by the site's clock
-        self.takes, self.received = "", 0  # the type of its requests, and their bytes
+        self.deadline = math.inf
+        self.streams_in = self.streams_back = False
+        self.received = 0  # the bytes of its requests
         self.parts: list[bytes] | None = []  # None: no more is read
         self.has_headers = False  # those of the response are sent
         self.unsent = memoryview(b"")
@@ -77,8 +75,12 @@ class Call(Request):
 
 
 class GrpcConnection(Http2Connection[Call]):
-    def __init__(self, site: Site) -> None:
+    """`streaming` says for a path whether its requests stream, and whether its responses do. It
+    raises Unsupported for an unknown call."""
+
+    def __init__(self, site: Site, streaming: Callable[[bytes], tuple[bool, bool]]) -> None:
         super().__init__(site, CALLS_MAX)
+        self._streaming = streaming
         self.client = ""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -190,12 +192,12 @@ class GrpcConnection(Http2Connection[Call]):
         stream.parts.append(data)
         stream.read_by = next_deadline(stream.read_by, len(data), self.site.now)
         self._count_bytes(stream, len(data))
-        if stream.takes.endswith("*"):
+        if stream.streams_in:
             self._dispatch_whole(stream, b"".join(stream.parts))
 
     def _dispatch_rest(self, stream: Call) -> None:
         data, stream.parts = b"".join(stream.parts or ()), None
-        if stream.takes.endswith("*") and not data:
+        if stream.streams_in and not data:
             self._end(stream, _OK_TRAILERS)
         else:
             self._dispatch(stream, data)
@@ -204,11 +206,8 @@ class GrpcConnection(Http2Connection[Call]):
         stream.headers = {name: value for name, value in headers.items() if not name.startswith(DROPPED_HEADERS)}
         stream.headers[b"host"] = headers.get(b":authority") or headers.get(b"host", b"")
         stream.method, stream.target = b"POST", headers.get(b":path", b"")
-        if stream.target not in CALLS:
-            call = stream.target.decode(errors="replace").removeprefix(f"/{INFERENCE}/")
-            raise Unsupported(f"unknown call {call[:80]!r}; supported: {', '.join(SERVICES[INFERENCE])}")
-        stream.takes, _ = CALLS[stream.target]
-        if _streams_back(stream) and sum(map(_streams_back, self.streams.values())) > STREAMING_MAX:
+        stream.streams_in, stream.streams_back = self._streaming(stream.target)
+        if stream.streams_back and sum(one.streams_back for one in self.streams.values()) > STREAMING_MAX:
             raise Exhausted(f"this connection has {STREAMING_MAX} streaming calls already: end one")
         if b"grpc-timeout" in headers:
             if (timeout := _timeout(headers[b"grpc-timeout"])) is None:
@@ -270,7 +269,3 @@ class GrpcConnection(Http2Connection[Call]):
 def _headers(stream: Call) -> list[tuple[bytes, bytes]]:
     name, _, value = stream.id_header.strip().partition(b": ")
     return [*_OK_HEADERS, (name, value)] if name else _OK_HEADERS
-
-
-def _streams_back(stream: Call) -> bool:
-    return stream.target in CALLS and CALLS[stream.target][1].endswith("*")
