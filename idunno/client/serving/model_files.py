@@ -11,7 +11,6 @@ from idunno.base.ids import check_file_name
 from idunno.client.connection.base import REQUEST_S, Base, Deadline
 from idunno.client.files.files import Files, discard, put_file
 from idunno.client.files.transfer import Progress, Tally, several
-from idunno.coordinator.state_machine.schema.names import description_name
 from idunno.models.signature import DESCRIPTION_CHARACTERS_MAX
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
 from idunno.scheduler.api.calls import GET_MODEL, FileVersion, GetModel
@@ -96,12 +95,16 @@ def check_description(text: str) -> str:
 
 async def describe(client: Files, model: str, text: str) -> None:
     """Store a model's free-text description. Its owner and admins may."""
+    from idunno.coordinator.state_machine.schema.names import description_name  # it would slow every command
+
     content, name = check_description(text).encode(), description_name(model)
     await client.file_client.put(source_of(content), name, size=len(content), system=True, timeout_s=REQUEST_S)
 
 
 async def description(client: Files, model: str) -> str | None:
     """None if the model has no description."""
+    from idunno.coordinator.state_machine.schema.names import description_name
+
     name = description_name(model)
     try:
         content = await client.file_client.read(await client.stat(name), 0, 4 * DESCRIPTION_CHARACTERS_MAX)
