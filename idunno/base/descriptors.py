@@ -245,6 +245,15 @@ def closing_descriptor(descriptor: int) -> Iterator[int]:
         os.close(descriptor)
 
 
+def try_lock(descriptor: int) -> bool:
+    """Take the exclusive lock of a file or folder, unless another holds it. Raises OSError."""
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
+
+
 def sync_directory(full: str) -> None:
     """Make the names in a directory durable."""
     with closing_descriptor(os.open(full, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as descriptor:

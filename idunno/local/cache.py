@@ -14,10 +14,11 @@ from typing import IO, Final
 
 import msgspec
 
+from idunno.base.descriptors import try_lock
 from idunno.base.errors import Conflict
 from idunno.client.connection.base import TRANSFER_S
 from idunno.client.engines.trust import PinnedFile
-from idunno.local.folders import locked, opened, root, try_lock
+from idunno.local.folders import locked, opened, root
 from idunno.sdfs.core.block_id import block_id
 
 BYTES_MAX: Final = 4 * 1024**3

@@ -18,7 +18,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from idunno.base.descriptors import closing_descriptor
+from idunno.base.descriptors import closing_descriptor, try_lock
 from idunno.base.errors import DeadlineExceeded, PermissionDenied
 from idunno.base.ids import check_file_name
 
@@ -37,14 +37,6 @@ def root() -> Path:
     if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.getuid() or found.st_mode & 0o077:
         raise PermissionDenied(f"{path} is not a folder that only you can use: remove it, or set $TMPDIR")
     return path
-
-
-def try_lock(descriptor: int) -> bool:
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True
 
 
 @contextmanager

@@ -8,12 +8,12 @@
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import logging
 import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from idunno.base.descriptors import closing_descriptor, try_lock
 from idunno.base.errors import IdunnoError
 from idunno.base.tasks import is_set_within
 from idunno.coordinator.ports import Log
@@ -96,12 +96,8 @@ def _unnamed(folders: list[Path], machine: MachineState) -> list[Path]:
 
 
 def _move_unless_used(folder: Path, target: str) -> bool:
-    lock = os.open(folder, os.O_RDONLY)
-    try:
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    with closing_descriptor(os.open(folder, os.O_RDONLY)) as lock:
+        if not try_lock(lock):
+            return False
         folder.rename(target)
-    except BlockingIOError:
-        return False
-    finally:
-        os.close(lock)
     return True

@@ -6,7 +6,6 @@ A folder has its proper name only while it is complete. So the name says which e
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import logging
 import os
 import re
@@ -15,6 +14,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
+from idunno.base.descriptors import try_lock
 from idunno.base.errors import DiskFailed
 from idunno.base.os_errors import exists, is_dir
 from idunno.sandbox.host import folders
@@ -99,7 +99,7 @@ class VolumeFolder:
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + LOCK_S
         with await on_disk(self._open_lock) as file:
-            while not _try_lock(file.fileno()):
+            while not try_lock(file.fileno()):
                 if loop.time() > deadline_s:
                     raise DiskFailed(f"an earlier process still has the volume: find it with `fuser {file.name}`")
                 await asyncio.sleep(LOCK_POLL_S)
@@ -147,11 +147,3 @@ class VolumeFolder:
         self._incomplete.rename(self.path)
         for folder in self.path.parents[:2]:
             trees.sync(folder)
-
-
-def _try_lock(descriptor: int) -> bool:
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True
