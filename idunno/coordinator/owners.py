@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from itertools import batched
 from typing import Any, Final
 
 from idunno.base.times import iso_time
@@ -33,8 +34,8 @@ async def files_of(machine: ClusterStateMachine, user: str, prefix: str = "") ->
 
 
 async def transfer(cluster: Log, actor: Actor, objects: Sequence[tuple[str, str]], owner: str, to: str) -> None:
-    for at in range(0, len(objects), OBJECTS_MAX):
-        await cluster.propose(Transfer(tuple(objects[at : at + OBJECTS_MAX]), owner, to), actor=actor, timeout_s=STEP_S)
+    for part in batched(objects, OBJECTS_MAX, strict=False):
+        await cluster.propose(Transfer(part, owner, to), actor=actor, timeout_s=STEP_S)
 
 
 async def transfer_files(

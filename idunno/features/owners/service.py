@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
-from itertools import islice
+from itertools import batched, islice
 from typing import NamedTuple
 
 from idunno.base.errors import InvalidArgument, NotFound
@@ -157,8 +157,8 @@ class OwnerService:
         was_shared = any(
             user in shares.of(kind, shared_as(kind, name, owner)).users for kind, name in selection.objects
         )
-        for at in range(0, len(selection.objects), OBJECTS_MAX):
-            command = Share(tuple(selection.objects[at : at + OBJECTS_MAX]), owner, user, remove)
+        for part in batched(selection.objects, OBJECTS_MAX, strict=False):
+            command = Share(part, owner, user, remove)
             await self._node.cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
         if not remove:
             covered = await self._all_of(owner) if call.request.kind == USER else selection

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import chain, islice, repeat
+from itertools import batched, chain, islice, repeat
 from typing import Any, Final
 
 import msgspec
@@ -231,9 +231,8 @@ class JobMatches(Matches[tuple[str, ...]]):
 
 def in_calls(errors: Errors) -> Iterator[Errors]:
     for version, rows in errors.items():
-        left = iter(rows.items())
-        while some := dict(islice(left, SCORES_MAX)):
-            yield {version: some}
+        for some in batched(rows.items(), SCORES_MAX, strict=False):
+            yield {version: dict(some)}
 
 
 def _request_and_row(request: str, row: str) -> tuple[str, int]:

@@ -11,6 +11,7 @@ import random
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
+from itertools import batched
 from typing import Final
 from weakref import WeakValueDictionary
 
@@ -181,8 +182,8 @@ class Store:
             known[name] = version, (await self._offload(decode)).sums if content else []
 
         stale = [name for name, version in versions.items() if name not in known or known[name][0] < version]
-        for at in range(0, len(stale), READS_AT_ONCE):
-            await asyncio.gather(*map(fetch, stale[at : at + READS_AT_ONCE]))
+        for part in batched(stale, READS_AT_ONCE, strict=False):
+            await asyncio.gather(*map(fetch, part))
         return {name: known[name][1] for name in versions}
 
     async def _change(self, name: str, change: Callable[[bytes], Awaitable[bytes]]) -> bytes:

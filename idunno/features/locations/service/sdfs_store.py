@@ -13,7 +13,7 @@ import hashlib
 from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from itertools import accumulate, groupby
+from itertools import accumulate, batched, groupby
 from typing import Final
 
 from idunno.base.disk import Buffer, Disk, opened
@@ -169,8 +169,8 @@ class SdfsStore:
 
 
 async def _in_batches[T](items: Sequence[T], call: Callable[[T], Awaitable[None]]) -> None:
-    for at in range(0, len(items), CALLS_AT_ONCE):
-        for error in await asyncio.gather(*map(call, items[at : at + CALLS_AT_ONCE]), return_exceptions=True):
+    for part in batched(items, CALLS_AT_ONCE, strict=False):
+        for error in await asyncio.gather(*map(call, part), return_exceptions=True):
             if error is not None:
                 raise error
 

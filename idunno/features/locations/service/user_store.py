@@ -5,6 +5,7 @@ from __future__ import annotations
 import builtins
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
+from itertools import batched
 
 from idunno.base.errors import InvalidArgument, NoQuorum, NotLeader, NotReady, Unavailable, Unconfirmed
 from idunno.features.locations.core.messages import PAGE_FILES
@@ -42,8 +43,7 @@ class UserStore:
 
     async def digests(self, folder: str, files: Sequence[Entry]) -> builtins.list[str]:
         found = []
-        for at in range(0, len(files), PAGE_FILES):
-            page = files[at : at + PAGE_FILES]
+        for page in batched(files, PAGE_FILES, strict=False):
             async with self._store(folder, (file.name for file in page), writes=False) as (_, store):
                 for file in page:
                     _check_plain(folder, file)
@@ -63,8 +63,7 @@ class UserStore:
             await store.discard(folder, name, staged)
 
     async def delete(self, folder: str, files: Sequence[Entry]) -> None:
-        for at in range(0, len(files), PAGE_FILES):
-            page = files[at : at + PAGE_FILES]
+        for page in batched(files, PAGE_FILES, strict=False):
             async with self._store(folder, (file.name for file in page), writes=True) as (_, store):
                 await store.delete(folder, page)
 
