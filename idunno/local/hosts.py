@@ -21,7 +21,7 @@ from idunno.local.folders import ModelFolder
 from idunno.local.messages import Run
 from idunno.local.placement import Placed, place
 from idunno.models.kinds import WITHOUT_CODE, FoundModel, upstream
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.models.kinds.launch import entry_with_env
 from idunno.models.results import Block
 from idunno.models.signature import COMPILED, Signature

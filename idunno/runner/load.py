@@ -14,6 +14,7 @@ from typing import Any, TypeAlias
 from msgspec.structs import replace
 
 from idunno.base.errors import IdunnoError, ModelFailed
+from idunno.base.malloc import give_back_free_memory
 from idunno.models.findings import Gain, as_json
 from idunno.models.hosted.execution import ModelPart
 from idunno.models.hosted.link_advice import Advice
@@ -37,6 +38,7 @@ from idunno.runner.interface.tracebacks import print_traceback
 from idunno.runner.signatures.example import example_of, with_example, with_names
 from idunno.runner.signatures.inferred import infer_signature
 from idunno.runner.signatures.releases import ReleaseWatch, refuse_pickles
+from idunno.sandbox.child.after_import import after_import
 
 OnParts: TypeAlias = Callable[[list[ModelPart]], None]
 
@@ -123,7 +125,7 @@ def _load(
     path, signature = setup.folder, setup.signature
     in_place = on_parts is not None and model_kind.runs_code and _allows_in_place(setup)
     if in_place:
-        registry.install_hooks()
+        after_import(registry.estimator_patches())
     with _running_code(path) if model_kind.runs_code else nullcontext():
         if model_kind.runs_code:
             _prepare_imports(path)
@@ -132,7 +134,7 @@ def _load(
             import pandas  # noqa: F401 - a deploy fails without it, not the first row
     model = adapt(loaded, path)
     if in_place and on_parts is not None:
-        registry.start_accelerator(loaded, setup.on_mismatch, on_parts)
+        registry.start_accelerator(loaded, setup.on_mismatch, on_parts, give_back_free_memory)
     if signature is None:
         signature = (
             infer_signature(model_kind.name, model, setup) if isinstance(model, PredictorModel) else model.describe()

@@ -42,7 +42,7 @@ from idunno.models.hosted.access import Access
 from idunno.models.hosted.replication import is_one_process
 from idunno.models.hosted.sizes import exact_size
 from idunno.models.kinds import Origin, entry_of, kind, upstream
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.models.kinds.launch import entry_in, entry_with_env
 from idunno.models.kinds.repositories import Choices
 from idunno.planner.builds.places import EXPORTED_IMAGE

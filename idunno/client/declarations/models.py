@@ -47,7 +47,7 @@ from idunno.models.hosted.needs import Needs, StatedNeeds
 from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel, upstream
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.models.kinds.launch import Start, entry_in
 from idunno.models.kinds.repositories import Choices
 from idunno.planner.builds.places import IMAGE, archive_in, is_image

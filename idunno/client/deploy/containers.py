@@ -31,8 +31,7 @@ from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.web import WEB
 from idunno.models.images.image import KnownLayers
 from idunno.models.kinds import FoundModel, size_text
-from idunno.models.kinds.files import made_file
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY, made_file
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.repositories import Choices
 from idunno.models.kinds.run_files import RunFiles

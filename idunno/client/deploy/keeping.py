@@ -27,7 +27,7 @@ from idunno.models.hosted.config import joined, keeps_files
 from idunno.models.hosted.needs import GPU
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import origin_of, upstream
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.models.kinds.launch import Entry, GivenOptions, Launch, entry_in
 from idunno.models.kinds.repositories import Choices
 from idunno.models.kinds.upstream import starts_model

@@ -24,7 +24,7 @@ from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import WITH_OWN_STEPS, FoundModel, kind
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.launch import GivenOptions, entry_in
 from idunno.models.requirements.python_choice import CHOICE_SINCE

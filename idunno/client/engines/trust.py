@@ -19,7 +19,7 @@ from idunno.client.files.files import read_file
 from idunno.client.serving.stored import other_owners, own_settings
 from idunno.features.config.client import config_of
 from idunno.models.kinds import WITHOUT_CODE, upstream
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion, StoredModel
 from idunno.sdfs.core.block_id import block_id
 

@@ -20,8 +20,7 @@ from idunno.models.fetched.selection import folders_above
 from idunno.models.fetched.staleness import app_files
 from idunno.models.findings import Finding, Kind, Remedy
 from idunno.models.kinds import FoundModel
-from idunno.models.kinds.files import made_file
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY, made_file
 from idunno.planner.runs.supplied import unfetched
 
 

@@ -17,8 +17,7 @@ from idunno.models.hosted.config import OF_COMPOSE, ModelConfig
 from idunno.models.hosted.containers import Container
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.kinds import FoundModel, Origin, origin_of
-from idunno.models.kinds.files import made_file
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY, made_file
 from idunno.models.kinds.launch import GivenOptions, launch_in
 from idunno.models.kinds.run_files import RunFiles
 from idunno.planner.runs.options import Previous

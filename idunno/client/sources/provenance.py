@@ -14,8 +14,7 @@ from idunno.models.findings import Finding
 from idunno.models.hosted.access import NO_ACCESS, Access
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.kinds import FoundModel
-from idunno.models.kinds.files import made_file
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY, made_file
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.repositories import Choices
 

@@ -22,8 +22,8 @@ from idunno.base.version import VERSION
 from idunno.models import model_toml
 from idunno.models.columns import listed
 from idunno.models.findings import Finding, Gain, Refusal, findings_of, offered_commands, offers_in
-from idunno.models.kinds.files import REQUIREMENTS, files_in, made_file, toml_files
-from idunno.models.kinds.folders import ENTRY, repository_at, whole, with_own_files
+from idunno.models.kinds.files import ENTRY, REQUIREMENTS, files_in, made_file, toml_files, whole
+from idunno.models.kinds.folders import repository_at, with_own_files
 from idunno.models.kinds.interface import Kind, ModelFile
 from idunno.models.kinds.releases import preferring
 from idunno.models.kinds.repositories import CONFIG, Choices, Conversion, Repository, Selection

@@ -20,6 +20,8 @@ from idunno.models.kinds.ignore_file import IGNORE, IgnoreFile
 from idunno.models.kinds.interface import Found, ModelFile
 from idunno.models.kinds.unknown import NoSingleModel
 
+ENTRY: Final = "idunno-entry.json"
+LFS_POINTER: Final = b"version https://git-lfs.github.com/spec/"
 REQUIREMENTS: Final = "requirements.txt"
 FILES_MAX: Final = 998
 """A model may have 1,000 files, and two may be generated."""
@@ -136,3 +138,15 @@ def found_file(path: Path, model: Path, requirements: Iterable[str] = (), api: s
     if beside.is_file() and all(file.name != REQUIREMENTS for file in files):
         notes.append(unused_list_note(model))
     return Found(files, model.name, api, list(requirements), notes)
+
+
+def whole(path: Path) -> Path:
+    """`path`, unless it only stands for a file. Raises InvalidArgument, OSError."""
+    if path.is_symlink() and not path.exists():
+        raise InvalidArgument(
+            f"{path} is a link to {path.readlink()}, which does not exist: download it again, or copy the folder "
+            "with `cp -rL`"
+        )
+    if path.is_file() and path.stat().st_size < 1024 and path.read_bytes().startswith(LFS_POINTER):
+        raise InvalidArgument(f"{path} is a Git LFS pointer, not the file itself: run `git lfs pull` in its folder")
+    return path

@@ -7,15 +7,12 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from idunno.base.errors import InvalidArgument
 from idunno.models import model_toml
-from idunno.models.kinds.files import FILES_MAX, REQUIREMENTS, files_beside, model_file, toml_files, walk
+from idunno.models.kinds.files import ENTRY, FILES_MAX, REQUIREMENTS, files_beside, model_file, toml_files, walk, whole
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.repositories import Repository
 from idunno.models.requirements import WHEELS
 
-ENTRY: Final = "idunno-entry.json"
-LFS_POINTER: Final = b"version https://git-lfs.github.com/spec/"
 LISTED_MAX: Final = 20 * FILES_MAX
 """A folder may also hold a training's checkpoints and logs."""
 
@@ -44,18 +41,6 @@ def with_own_files(path: Path, selected: Iterable[str]) -> list[ModelFile]:
     packages = [path / REQUIREMENTS, *sorted(path.glob(f"{WHEELS}*.whl"))] if (path / REQUIREMENTS).is_file() else []
     files += [model_file(one, one.relative_to(path).as_posix()) for one in packages]
     return [*files, *toml_files(path / model_toml.NAME)]
-
-
-def whole(path: Path) -> Path:
-    """`path`, unless it only stands for a file. Raises InvalidArgument, OSError."""
-    if path.is_symlink() and not path.exists():
-        raise InvalidArgument(
-            f"{path} is a link to {path.readlink()}, which does not exist: download it again, or copy the folder "
-            "with `cp -rL`"
-        )
-    if path.is_file() and path.stat().st_size < 1024 and path.read_bytes().startswith(LFS_POINTER):
-        raise InvalidArgument(f"{path} is a Git LFS pointer, not the file itself: run `git lfs pull` in its folder")
-    return path
 
 
 def _folder_of(path: Path) -> Path:

@@ -11,7 +11,7 @@ import msgspec
 from idunno.base.errors import InvalidArgument
 from idunno.models.findings import Finding
 from idunno.models.hosted.containers import Container
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.models.kinds.upstream import Engine
 
 DEFAULTS_SINCE: Final = 12

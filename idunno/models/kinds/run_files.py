@@ -7,7 +7,7 @@ from functools import cached_property
 from pathlib import Path
 
 from idunno.models import model_toml, requirements
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.launch import Launch, launch_in
 from idunno.models.parts import Parts

@@ -23,8 +23,8 @@ from idunno.base.text import some_of
 from idunno.models.findings import Gain
 from idunno.models.kinds.code_paths import CodePaths, imports
 from idunno.models.kinds.contents import head, is_pickle, pieces
-from idunno.models.kinds.files import walk
-from idunno.models.kinds.folders import ENTRY, LISTED_MAX
+from idunno.models.kinds.files import ENTRY, walk
+from idunno.models.kinds.folders import LISTED_MAX
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.interface import EXPECT
 from idunno.models.kinds.repositories import CONFIG

@@ -8,15 +8,11 @@ import platform
 import re
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import document_text
 from idunno.models.columns import listed
 from idunno.models.requirements import CONSTRAINT, NAME, applies, read_requirements, wheel_of
-
-_PLAIN_PC: Final = 'platform_machine == "x86_64" and sys_platform == "linux"'
-_OTHER: Final = 'platform_machine != "x86_64" or sys_platform != "linux"'
 
 
 def pinned(name: str, version: str) -> str:
@@ -25,10 +21,9 @@ def pinned(name: str, version: str) -> str:
     return f"{name}=={release[0]}" if release else name
 
 
-def without_gpu(requirement: str) -> list[str]:
-    """XGBoost or TensorFlow without some 100 MB of GPU code, where such a build exists."""
-    name = name_of(requirement)
-    return [f"{requirement.replace(name, f'{name}-cpu', 1)} ; {_PLAIN_PC}", f"{requirement} ; {_OTHER}"]
+def as_constraint(line: str) -> str:
+    """A line that limits the versions of a package without installing it."""
+    return CONSTRAINT + line
 
 
 def name_of(requirement: str) -> str:

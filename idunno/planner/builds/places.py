@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 from typing import Final
 
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.models.kinds.run_files import RunFiles
 
 IMAGE: Final = "image:"

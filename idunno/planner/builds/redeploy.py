@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from idunno.base.errors import InvalidArgument
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.models.kinds.launch import Entry, GivenOptions
 from idunno.models.known.credentials import redacted
 from idunno.planner.builds.choosing import own_build

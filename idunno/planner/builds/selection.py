@@ -14,7 +14,7 @@ from typing import Final
 from idunno.base.errors import InvalidArgument
 from idunno.base.tasks import stop_if_cancelled
 from idunno.base.text import some_of
-from idunno.models.kinds.folders import LFS_POINTER
+from idunno.models.kinds.files import LFS_POINTER
 from idunno.models.kinds.ignore_file import IGNORE, IgnoreFile
 from idunno.models.known.credential_files import (
     ENV_FILE,

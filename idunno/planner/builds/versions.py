@@ -25,8 +25,7 @@ from idunno.models.hosted.containers import (
 from idunno.models.hosted.web import WEB
 from idunno.models.images.image import SavedImage
 from idunno.models.kinds import FoundModel
-from idunno.models.kinds.files import made_file
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY, made_file
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.launch import Launch, Start
 from idunno.models.kinds.run_files import RunFiles

@@ -28,8 +28,7 @@ from idunno.models.findings import Finding, Gain, Kind, Offer, Refusal, Remedy, 
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import BUILT_IN, WITH_OWN_STEPS, FoundModel, find_model, kind
 from idunno.models.kinds.code_paths import CodePaths
-from idunno.models.kinds.files import REQUIREMENTS, files_in, made_file, model_file
-from idunno.models.kinds.folders import ENTRY, whole
+from idunno.models.kinds.files import ENTRY, REQUIREMENTS, files_in, made_file, model_file, whole
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.launch import Launch, Start
 from idunno.models.kinds.repositories import Choices

@@ -15,8 +15,7 @@ from idunno.base.text import some_of
 from idunno.models import model_toml
 from idunno.models.findings import Finding, Kind
 from idunno.models.kinds.code_paths import CodePaths
-from idunno.models.kinds.files import FILES_MAX, made_file, model_file
-from idunno.models.kinds.folders import ENTRY, whole
+from idunno.models.kinds.files import ENTRY, FILES_MAX, made_file, model_file, whole
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.usage import FileNames, is_model_file

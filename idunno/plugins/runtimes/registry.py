@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager
 from functools import partial
 from importlib import import_module
 from pathlib import Path
@@ -66,8 +67,7 @@ output_of: Callable[[Any, str, Any], Any] = partial(_call, "tabular.fitted:outpu
 transformed: Callable[[Any, Any], Any] = partial(_call, "tabular.fitted:transformed")
 are_lightgbm_categories: Callable[[Any, Sequence[str]], bool] = partial(_call, "tabular.fitted:are_lightgbm_categories")
 
-# These compile the estimators that a model's own code calls: before the load, and after it.
-install_hooks: Callable[[], None] = partial(_call, "compiled.hooks:install")
-start_accelerator: Callable[[Any, Callable[[], None], Callable[..., None]], None] = partial(
-    _call, "in_place.accelerator:start"
-)
+# These compile the estimators that a model's own code calls: around the load, and in a job.
+estimator_patches: Callable[[], dict[str, Any]] = partial(_call, "compiled.hooks:patches")
+start_accelerator: Callable[..., None] = partial(_call, "in_place.accelerator:start")
+on_all_cores: Callable[[], AbstractContextManager[None]] = partial(_call, "in_place.threads:on_all_cores")

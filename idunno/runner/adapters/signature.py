@@ -19,7 +19,7 @@ from idunno.models import model_toml
 from idunno.models.batching import Mode, Reason
 from idunno.models.columns import listed
 from idunno.models.kinds.interface import Predictor
-from idunno.models.parameters import CONTRIBUTION_KINDS
+from idunno.models.parameters import CONTRIBUTION_KINDS, shown_default
 from idunno.models.parts import Parts, TensorSpecParts
 from idunno.models.results import are_few
 from idunno.models.signature import (
@@ -147,7 +147,7 @@ def with_declared(signature: Signature, predictor: BuiltInPredictor) -> Signatur
         classes=tuple(predictor.classes) if are_few(predictor.classes) else (),
         stated_version=predictor.stated_version,
         mlflow_version=predictor.mlflow_version,
-        parameters=tuple(predictor.parameters),
+        parameters=tuple(replace(one, default=shown_default(one.default)) for one in predictor.parameters),
         has_all_parameters=True,
     )
 

@@ -19,6 +19,7 @@ from idunno.models import options, parameters, plans, results
 from idunno.models.batching import IF_INDEPENDENT, BatchPolicy, Reason
 from idunno.models.plans import Plan
 from idunno.models.signature import Signature, rules_of
+from idunno.plugins.runtimes.registry import on_all_cores
 from idunno.runner.batching import merging
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.batching.rejections import ALONE_MAX, is_oom
@@ -43,7 +44,6 @@ from idunno.runner.jobs.model_notes import noting
 from idunno.runner.jobs.sources import InThread, Skipping, Sources, read_chunk, read_chunks, row_width
 from idunno.runner.jobs.tally import Tally, with_advice
 from idunno.runner.jobs.task_output import TaskOutput
-from idunno.runner.jobs.threads import on_all_cores
 from idunno.runner.jobs.time_slicer import LAST_CHUNK_RATIO, TimeSlicer
 from idunno.runner.jobs.turns import Turns
 

@@ -24,8 +24,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
 from idunno.models import model_toml
 from idunno.models.kinds.code_paths import CodePaths, imports
-from idunno.models.kinds.files import REQUIREMENTS, files_in, found_file, model_file, only_file
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY, REQUIREMENTS, files_in, found_file, model_file, only_file
 from idunno.models.kinds.interface import Found, Kind, ModelFile
 from idunno.models.kinds.syntax_trees import tree_of
 from idunno.models.kinds.usage import module_files, modules_of, used_files

@@ -10,7 +10,6 @@ import re
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final
 
-from idunno.models.parameters import shown_default
 from idunno.models.signature import Parameter
 from idunno.runner.interface.model_code import signature_of, without_alias
 
@@ -69,7 +68,7 @@ def _parameter(argument: inspect.Parameter, function: Callable[..., Any]) -> Par
     inner = re.sub(r"^optional\[(.*)\]$|^none\||\|none(type)?$", r"\1", plain)
     type_ = _type(inner) if plain else _BY_DEFAULT.get(type(argument.default), "")
     nullable = inner != plain or argument.default is None or not type_
-    return Parameter(argument.name, type_, None if required else shown_default(argument.default), required, nullable)
+    return Parameter(argument.name, type_, None if required else argument.default, required, nullable)
 
 
 def _type(plain: str) -> str:

@@ -13,7 +13,7 @@ from idunno.coordinator.state_machine.schema.names import is_private
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models.images.config import DOCUMENT_BYTES_MAX, ImageConfig, check_size, decode
 from idunno.models.images.paths import config_path, layer_path
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.models.kinds.launch import launch_in
 from idunno.sdfs.client.file_client import FileClient, appending_to
 from idunno.worker.hosting.model_code import Unresolvable

@@ -16,7 +16,7 @@ from idunno.gateway.inference.web import WebClientRequest, WebResponse
 from idunno.ipc.control import Load
 from idunno.ipc.packets import Packets
 from idunno.models.hosted.web import WebRequest
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.models.kinds.launch import Launch
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.worker.child.factory import ChildFactory

@@ -10,7 +10,7 @@ import pytest
 from idunno.base.errors import NotReady
 from idunno.ipc.control import Load
 from idunno.models.hosted.stopping import STOP_TIMEOUT_MAX_S, stop_timeout_s
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.models.kinds.launch import Launch, Start
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.worker.child.factory import ChildFactory

@@ -8,7 +8,7 @@ import textwrap
 import msgspec
 import pytest
 
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.models.kinds.launch import Launch, Start
 from idunno.runner.load import load_model
 

@@ -9,7 +9,7 @@ import pytest
 
 from idunno.base.errors import ModelFailed
 from idunno.models.kinds import kind
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.sandbox.child import confine
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.sandboxes import Sandboxes

@@ -22,8 +22,7 @@ from idunno.models.findings import Kind
 from idunno.models.hosted.access import Access
 from idunno.models.hosted.config import ModelConfig, entries, lacking_in
 from idunno.models.kinds import FoundModel, kind
-from idunno.models.kinds.files import made_file
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY, made_file
 from idunno.models.kinds.launch import entry_with_env
 from idunno.planner.runs.options import ProjectOptions
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion, StoredModel

@@ -22,7 +22,7 @@ from idunno.features.training.service.records import Training
 from idunno.ipc.control import MODEL_NICE
 from idunno.ipc.spawn import ending
 from idunno.models import kinds, requirements
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.models.kinds.launch import entry_in
 from idunno.node.system.context import NodeContext
 from idunno.sandbox.host.environment import Environment

@@ -8,17 +8,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from idunno.plugins.runtimes.common.files import tail
+from idunno.plugins.runtimes.common.files import tail, without_gpu
 from idunno.plugins.runtimes.interface import Found, Kind
-from idunno.plugins.runtimes.interface.finding import (
-    begins_as_pickle,
-    found_file,
-    head,
-    numbers_of,
-    only_file,
-    pinned,
-    without_gpu,
-)
+from idunno.plugins.runtimes.interface.finding import begins_as_pickle, found_file, head, numbers_of, only_file, pinned
 
 _LEARNER: Final = re.compile(rb'\{\s*"learner"\s*:|\{L\0{7}\x07learner')
 """How a model of XGBoost begins, as JSON and as UBJSON."""

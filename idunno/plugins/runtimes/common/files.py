@@ -22,6 +22,8 @@ from idunno.plugins.runtimes.interface.finding import (
 
 MEMBER_BYTES_MAX: Final = 64 * 1024 * 1024
 """The most that is read of a metadata file in an archive."""
+_PLAIN_PC: Final = 'platform_machine == "x86_64" and sys_platform == "linux"'
+_OTHER: Final = 'platform_machine != "x86_64" or sys_platform != "linux"'
 
 
 def tail(path: Path, size: int = 4096) -> bytes:
@@ -56,6 +58,12 @@ def only_of_format(path: Path, *suffixes: str) -> Path | None:
     """As `only_file`. A single file counts by its content. In a folder only names count, since any
     cache or backup there may be a pickle."""
     return only_file(path, lambda one: (true_suffix(one) if one == path else one.suffix.lower()) in suffixes)
+
+
+def without_gpu(requirement: str) -> list[str]:
+    """XGBoost or TensorFlow without some 100 MB of GPU code, where such a build exists."""
+    name = name_of(requirement)
+    return [f"{requirement.replace(name, f'{name}-cpu', 1)} ; {_PLAIN_PC}", f"{requirement} ; {_OTHER}"]
 
 
 def with_packages(files: Sequence[ModelFile], needed: Sequence[str], without: str = "") -> list[ModelFile]:

@@ -8,7 +8,7 @@ from functools import wraps
 from types import FunctionType, ModuleType
 from typing import Any, Final, Protocol, TypeAlias
 
-from idunno.plugins.runtimes.interface.compiling import after_import, checking
+from idunno.plugins.runtimes.interface.compiling import checking
 
 Method: TypeAlias = Callable[..., Any]
 METHODS: Final = ("predict", "predict_proba", "decision_function", "score_samples", "inplace_predict", "transform")
@@ -40,9 +40,9 @@ accelerator: Handler | None = None
 _wrapped: set[type] = set()
 
 
-def install() -> None:
-    """Call it before a model is loaded, since code may keep a bound method."""
-    after_import({f"{library}.*": _wrap_classes for library in LIBRARIES})
+def patches() -> dict[str, Callable[[ModuleType], None]]:
+    """To install before a model is loaded, since code may keep a bound method."""
+    return {f"{library}.*": _wrap_classes for library in LIBRARIES}
 
 
 def bypassed() -> AbstractContextManager[object]:

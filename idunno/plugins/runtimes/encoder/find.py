@@ -33,9 +33,9 @@ from idunno.plugins.runtimes.encoder.settings import (
 )
 from idunno.plugins.runtimes.encoder.transformer import Config
 from idunno.plugins.runtimes.export import plans
-from idunno.plugins.runtimes.interface import CALL_S, NO_DEPS, Choices, InvalidArgument, Kind, Repository, Selection
+from idunno.plugins.runtimes.interface import Choices, InvalidArgument, Kind, Repository, Selection
 
-REQUIREMENTS: Final = ("tokenizers>=0.21,<1", NO_DEPS)
+REQUIREMENTS: Final = ("tokenizers>=0.21,<1", "--no-deps")
 """numpy and onnxruntime are the node's. tokenizers needs its 15 dependencies only to download.
 Its release 1.0 returns no offsets and no words of tokens, which entities and answers need."""
 ALIASES: Final = {
@@ -102,7 +102,7 @@ def select(repository: Repository, choices: Choices) -> Selection | None:
     if tokenization.tokens_max > transformer.TOKENS_QUICK:
         notes.append(
             f"it reads up to {tokenization.tokens_max:,} tokens. On few cores, so long a text can take minutes, and "
-            f"exceed the timeout of {CALL_S:g} s: `--option max_length={transformer.TOKENS_QUICK}` prevents that"
+            f"exceed the default timeout: `--option max_length={transformer.TOKENS_QUICK}` prevents that"
         )
     if task == EMBEDDINGS:
         settings = replace(settings, embedding=_embedding(repository, stack, model, options))

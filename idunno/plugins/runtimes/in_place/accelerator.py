@@ -14,7 +14,7 @@ import weakref
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from idunno.plugins.runtimes.compiled import hooks
 from idunno.plugins.runtimes.compiled.estimators import LINEAR
@@ -31,11 +31,13 @@ from idunno.plugins.runtimes.in_place.snapshot import Snapshot
 from idunno.plugins.runtimes.in_place.usage import Usage, weight_of
 from idunno.plugins.runtimes.in_place.vectorizers import VECTORIZERS
 from idunno.plugins.runtimes.interface import Predictor
-from idunno.plugins.runtimes.interface.compiling import Missing, ModelPart, checking, give_back_free_memory
+from idunno.plugins.runtimes.interface.compiling import Missing, ModelPart, checking
 from idunno.plugins.runtimes.tabular.boosters import catboost_threads
 from idunno.plugins.runtimes.tabular.estimators import class_of
 from idunno.plugins.runtimes.trees.ensemble import UnusableTrees
 
+Callback: TypeAlias = Callable[[], None]
+OnParts: TypeAlias = Callable[[list[ModelPart]], None]
 WAIT_S: Final = 5.0
 """For another thread's compilation, which calls of the library would starve of the GIL."""
 OBJECTS_MAX: Final = 1_024
@@ -65,24 +67,24 @@ class _Thread(threading.local):
         self.running = _Running()  # each access to a thread's own attribute is slow
 
 
-def start(loaded: object, on_mismatch: Callable[[], None], on_parts: Callable[[list[ModelPart]], None]) -> None:
+def start(loaded: object, on_mismatch: Callback, on_parts: OnParts, trim_memory: Callback) -> None:
     """From now on the hooks call an accelerator. `loaded`: what the kind's `load` has returned."""
     predictor = loaded if isinstance(loaded, Predictor) and loaded.fast is None else None
     # A model file's objects last. If it is compiled whole, they get only the declined calls.
     eager = predictor is not None and bool(predictor.execution)
-    hooks.accelerator = accelerator = Accelerator(on_mismatch, on_parts, eager=eager)
+    hooks.accelerator = accelerator = Accelerator(on_mismatch, on_parts, trim_memory, eager=eager)
     if predictor is not None and predictor.form == "frame":
         accelerator.read_boosters()
 
 
 class Accelerator:
     """The handler of a process's wrapped methods. `eager`: compile at the first call, for objects
-    that live as long as the process."""
+    that live as long as the process. `trim_memory` frees what reading trees has left behind."""
 
     def __init__(
-        self, on_mismatch: Callable[[], None], on_parts: Callable[[list[ModelPart]], None], *, eager: bool = False
+        self, on_mismatch: Callback, on_parts: OnParts, trim_memory: Callback = lambda: None, *, eager: bool = False
     ) -> None:
-        self._on_mismatch, self._eager = on_mismatch, eager
+        self._on_mismatch, self._trim_memory, self._eager = on_mismatch, trim_memory, eager
         self._entries: dict[tuple[Method, type], Entry] = {}
         self._histories: dict[str, History] = {}
         self._records: dict[int, Record] = {}
@@ -99,7 +101,7 @@ class Accelerator:
                     programs.of_trees(model, "predict", dense_row(model), record.trees)
             except Exception as error:  # noqa: BLE001 - rule 1; a call tries again
                 record.why_later = _reason(error)
-            give_back_free_memory()
+            self._trim_memory()
 
     def on_change(self, changed: Any) -> None:
         """Drop the forms of this booster, and of all objects that hold it."""
@@ -263,7 +265,7 @@ class Accelerator:
             return _reason(error)
         finally:
             if len(record.trees) > copies:
-                give_back_free_memory()
+                self._trim_memory()
             took_s = time.thread_time() - began_s
             record.compiled_at_s, record.debt_s = record.work_s, record.debt_s + took_s
             self.usage.exclude(took_s)

@@ -28,9 +28,9 @@ from idunno.plugins.runtimes.compiled.parts import (
 )
 from idunno.plugins.runtimes.in_place.arguments import Matrix, Rows, Table, rows_of
 from idunno.plugins.runtimes.in_place.results import csr_of
+from idunno.plugins.runtimes.in_place.threads import map_blocks
 from idunno.plugins.runtimes.interface import COMPILED
 from idunno.plugins.runtimes.interface.arrays import Array
-from idunno.plugins.runtimes.interface.compiling import map_blocks
 from idunno.plugins.runtimes.tabular.boosters import Booster, XGBoost
 from idunno.plugins.runtimes.tabular.columns import EXACT_MAX
 from idunno.plugins.runtimes.tabular.estimators import class_of, library_of

@@ -9,79 +9,27 @@
 #   arrays     rows as arrays: cells, categories and images
 #   compiling  compiled models: the tree kernel, and hooks into libraries
 #   chat       chat models
+
+# Errors, and pieces of their messages.
 from idunno.base.errors import Cancelled, Exhausted, InvalidArgument, ModelFailed
 from idunno.base.text import join_notes, one_line, some_of
-from idunno.models import configs, model_toml, objects
 from idunno.models.columns import listed
-from idunno.models.kinds.interface import (
-    EXPECT,
-    ROW_WISE,
-    Form,
-    Found,
-    Invoked,
-    Kind,
-    ModelFile,
-    Predictor,
-    RowsRejected,
-    Setup,
-    Truncation,
-)
-from idunno.models.kinds.repositories import CONFIG, Choices, Conversion, Repository, Selection, config_of
-from idunno.models.openai import (
-    CHAT,
-    COMPLETIONS,
-    COUNT_ONLY,
-    EMBEDDINGS,
-    PREFILL,
-    RERANK,
-    TRANSCRIPTIONS,
-    WAIT,
-    ApiError,
-    Call,
-    Handler,
-    Reply,
-    SlotReport,
-    Steps,
-    Wait,
-    finish,
-    refuse_token_ids,
-)
-from idunno.models.parts import Parts
-from idunno.models.requirements import CONSTRAINT, NO_DEPS
-from idunno.models.signature import (
-    ARRAY,
-    BYTES,
-    COMPILED,
-    DATETIME,
-    JSON,
-    SPEECH,
-    TEXT,
-    Column,
-    ImagePreprocessing,
-    Parameter,
-    Signature,
-    TensorSpec,
-    Training,
-    type_name,
-)
-from idunno.models.timeouts import CALL_S
 
-__all__ = [  # noqa: RUF022
-    # Errors, and pieces of their messages.
-    "Cancelled", "Exhausted", "InvalidArgument", "ModelFailed", "join_notes", "one_line", "some_of", "listed",
-    # A kind, what its `find` returns, and what its `load` takes and returns.
-    "EXPECT", "ROW_WISE", "Form", "Found", "Invoked", "Kind", "ModelFile", "Predictor", "RowsRejected", "Setup",
-    "Truncation",
-    # The same for `select`, on a repository of the Hugging Face Hub.
-    "CONFIG", "Choices", "Conversion", "Repository", "Selection", "config_of",
-    # Special lines of requirements, and the default timeout of a call.
-    "CONSTRAINT", "NO_DEPS", "CALL_S",
-    # Inputs, outputs and parameters.
-    "ARRAY", "BYTES", "COMPILED", "DATETIME", "JSON", "SPEECH", "TEXT", "Column", "ImagePreprocessing", "Parameter",
-    "Signature", "TensorSpec", "Training", "type_name",
-    # The settings beside a model: model.toml, the configs of transformers, and those of an object.
-    "configs", "model_toml", "objects", "Parts",
-    # Handlers of the OpenAI API.
-    "CHAT", "COMPLETIONS", "COUNT_ONLY", "EMBEDDINGS", "PREFILL", "RERANK", "TRANSCRIPTIONS", "WAIT", "ApiError",
-    "Call", "Handler", "Reply", "SlotReport", "Steps", "Wait", "finish", "refuse_token_ids",
-]  # fmt: skip
+# A kind, and what its `find` and `select` take and return.
+from idunno.models.kinds.interface import Found, Kind, ModelFile
+from idunno.models.kinds.repositories import CONFIG, Choices, Conversion, Repository, Selection, config_of
+
+# What its `load` takes and returns.
+from idunno.models.kinds.interface import EXPECT, ROW_WISE, Form, Invoked, Predictor, RowsRejected, Setup, Truncation
+
+# The types of inputs and outputs, and the parts of a signature.
+from idunno.models.signature import ARRAY, BYTES, COMPILED, DATETIME, JSON, SPEECH, TEXT, type_name
+from idunno.models.signature import Column, ImagePreprocessing, Parameter, Signature, TensorSpec, Training
+
+# The settings beside a model: model.toml, the configs of transformers, and those of an object.
+from idunno.models import configs, model_toml, objects
+from idunno.models.parts import Parts
+
+# The endpoints of the OpenAI API, and what their handlers are made of.
+from idunno.models.openai import CHAT, COMPLETIONS, COUNT_ONLY, EMBEDDINGS, PREFILL, RERANK, TRANSCRIPTIONS
+from idunno.models.openai import WAIT, ApiError, Call, Handler, Reply, SlotReport, Steps, Wait, finish, refuse_token_ids

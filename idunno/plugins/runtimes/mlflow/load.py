@@ -30,7 +30,7 @@ from idunno.plugins.runtimes.interface import (
     TensorSpec,
 )
 from idunno.plugins.runtimes.interface.arrays import samples_of
-from idunno.plugins.runtimes.interface.loading import NO_EXPLAINER, Explainer, extended, shown_default
+from idunno.plugins.runtimes.interface.loading import NO_EXPLAINER, Explainer, extended
 from idunno.plugins.runtimes.mlflow.scoring import Scoring
 from idunno.plugins.runtimes.tabular.contributions import explainer_of
 from idunno.plugins.runtimes.tabular.estimators import class_of, lists_targets
@@ -158,7 +158,7 @@ def _parameters(model: Any) -> list[Parameter]:
     for spec in () if schema is None else schema.params:
         type_ = PARAMETER_TYPES.get(getattr(spec.dtype, "name", ""), "dict")
         default = spec.default.tolist() if hasattr(spec.default, "tolist") else spec.default
-        found.append(Parameter(spec.name, f"list[{type_}]" if spec.shape else type_, shown_default(default)))
+        found.append(Parameter(spec.name, f"list[{type_}]" if spec.shape else type_, default))
     return found
 
 

@@ -8,8 +8,8 @@ from typing import Final
 
 from idunno.plugins.runtimes.boosters.find import XGBOOST_RECENT, pickle_requirements, xgboost_version
 from idunno.plugins.runtimes.common.files import first, members, tail
-from idunno.plugins.runtimes.interface import CONSTRAINT, InvalidArgument
-from idunno.plugins.runtimes.interface.finding import Release, head, is_pickle, numbers_of, pieces
+from idunno.plugins.runtimes.interface import InvalidArgument
+from idunno.plugins.runtimes.interface.finding import Release, as_constraint, head, is_pickle, numbers_of, pieces
 from idunno.plugins.runtimes.pytorch.find import PROGRAM, torch_version
 from idunno.plugins.runtimes.sklearn.find import NUMPY_2_SINCE, catboost_version, saved_versions, versions_in
 from idunno.plugins.runtimes.tensorflow.find import keras_version
@@ -67,7 +67,7 @@ def _beside(package: str, version: str) -> tuple[str, ...]:
     if package == "xgboost" and XGBOOST_RECENT <= numbers_of(version) < [3, 2]:
         lines.append("scikit-learn<1.8")  # its `load_model` reads `_estimator_type`, which 1.8 has removed
     # Nothing else would install setuptools.
-    return tuple(line if line.startswith("setuptools") else CONSTRAINT + line for line in lines)
+    return tuple(line if line.startswith("setuptools") else as_constraint(line) for line in lines)
 
 
 def _builds(package: str, version: str, *, is_pickled: bool) -> tuple[str, ...]:

@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from idunno.plugins.runtimes.common.files import first, members, only_of_format
+from idunno.plugins.runtimes.common.files import first, members, only_of_format, without_gpu
 from idunno.plugins.runtimes.interface import CONFIG, Found, InvalidArgument, Kind, model_toml
 from idunno.plugins.runtimes.interface.finding import (
     BY_CODE,
@@ -20,7 +20,6 @@ from idunno.plugins.runtimes.interface.finding import (
     pinned,
     toml_files,
     true_suffix,
-    without_gpu,
 )
 from idunno.plugins.runtimes.registry import FOLDER_MARKERS
 

@@ -11,8 +11,7 @@ from idunno.client.declarations import models
 from idunno.client.sources.provenance import fingerprint_of_files, fingerprints_of_version, with_differences
 from idunno.models.findings import Finding
 from idunno.models.kinds import FoundModel
-from idunno.models.kinds.files import made_file
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY, made_file
 from idunno.sdfs.core.block_id import block_id
 
 OLD_SENTENCE = "Dockerfile: the variable A is not set"

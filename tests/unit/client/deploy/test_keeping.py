@@ -17,7 +17,7 @@ from idunno.client.serving import stored
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.needs import Needs
 from idunno.models.hosted.replication import WorkerCounts
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.planner.runs.options import ProjectOptions
 from idunno.scheduler.api.applications import ModelSettings, StoredModel
 from tests.containers.engine import write_files

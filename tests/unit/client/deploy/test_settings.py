@@ -13,7 +13,7 @@ from idunno.features.secrets.client.deploying import Provisions
 from idunno.models.hosted.access import NO_ACCESS, Access
 from idunno.models.hosted.config import NO_CONFIG, ModelConfig
 from idunno.models.hosted.replication import SINGLE, WorkerCounts
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.models.kinds.repositories import Choices
 from idunno.models.kinds.run_files import RunFiles
 from idunno.planner.projects.find import find_project

@@ -21,8 +21,7 @@ from idunno.local.in_child import InChild
 from idunno.models import model_toml
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import FoundModel
-from idunno.models.kinds.files import made_file
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY, made_file
 from idunno.planner.runs.env_files import read_env_file
 from idunno.planner.runs.spec import RecordedFlags, run_spec
 

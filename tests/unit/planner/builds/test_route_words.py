@@ -7,7 +7,7 @@ import pytest
 
 from idunno.models.hosted.routes import WORDS_MAX
 from idunno.models.images.config import RunConfig
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.planner.builds.versions import container_version
 from idunno.runner.signatures.path_words import path_words
 from tests.containers.engine import write_files

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from idunno.models.kinds import FoundModel
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.models.kinds.repositories import Choices
 from idunno.planner.projects.find import find_project
 from idunno.planner.runs.options import ProjectOptions

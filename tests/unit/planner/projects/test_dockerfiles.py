@@ -21,7 +21,7 @@ from idunno.client.deploy.hint import HINTS, Hint
 from idunno.client.deploy.request import DeployRequest
 from idunno.features.refusals.client import stored_options
 from idunno.models.findings import Finding, Gain, Kind
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.models.kinds.launch import launch_in
 from idunno.planner.builds.build import plan_build
 from idunno.planner.dockerfiles.layers import LAYERS_MAX, data_layers

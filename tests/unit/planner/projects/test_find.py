@@ -15,7 +15,7 @@ from idunno.client.deploy.waiting import explain_failure
 from idunno.client.sources.provenance import fingerprint_of_files
 from idunno.models.findings import Finding, Kind, Remedy, with_findings
 from idunno.models.kinds import FoundModel, find_model
-from idunno.models.kinds.folders import ENTRY, LFS_POINTER
+from idunno.models.kinds.files import ENTRY, LFS_POINTER
 from idunno.models.kinds.launch import Launch, launch_in
 from idunno.models.kinds.repositories import Choices
 from idunno.planner.projects import sending

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from idunno.base.errors import InvalidArgument
 from idunno.client.deploy.reporting import last_warnings
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.models.kinds.launch import launch_in
 from idunno.models.known import pythons
 from idunno.models.signature import Signature

@@ -13,7 +13,7 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import Block, ModelFile
 from idunno.models.hosted.containers import Container, own_architecture
 from idunno.models.images.paths import config_path, layer_path
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.models.kinds.launch import Launch
 from idunno.sandbox.containers.podman import Podman
 from idunno.sdfs.client.download import Sink

@@ -16,7 +16,7 @@ from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models.hosted.needs import Needs
 from idunno.models.images.paths import config_path, layer_path
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.sandbox.containers.podman import Podman, Serve
 from idunno.worker.hosting.model_code import Unresolvable
 from idunno.worker.images.store import ImageStore

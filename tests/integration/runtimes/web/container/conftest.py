@@ -14,7 +14,7 @@ import pytest
 import uvloop
 
 from idunno.models.hosted.containers import Container
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.models.kinds.interface import Setup
 from idunno.models.kinds.launch import Launch
 from idunno.runtimes.web.container import app

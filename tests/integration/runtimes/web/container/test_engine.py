@@ -13,7 +13,7 @@ from idunno.base.errors import Cancelled, ModelFailed
 from idunno.ipc.control import Run, Upcoming
 from idunno.ipc.prompts import prefixes_of
 from idunno.models.hosted.containers import Container
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.models.kinds.launch import Launch
 from idunno.models.kinds.repositories import Choices
 from idunno.models.kinds.upstream import engine_of

@@ -17,6 +17,7 @@ from scipy import sparse
 from idunno.plugins.runtimes.compiled import hooks, race
 from idunno.plugins.runtimes.in_place import records
 from idunno.plugins.runtimes.in_place.accelerator import Accelerator
+from idunno.sandbox.child.after_import import after_import
 
 _thread = threading.local()
 _VOLATILE = re.compile(r"0x[0-9a-f]+|\[\d\d:\d\d:\d\d\]|(Stack trace|Traceback).*", re.DOTALL)
@@ -27,7 +28,7 @@ def accelerated() -> Iterator[Accelerator]:
     """Compile each object at its first call, whatever that costs. No form may be found to differ
     from its library."""
     mismatches = []
-    hooks.install()
+    after_import(hooks.patches())
     hooks.accelerator = accelerator = Accelerator(lambda: mismatches.append(True), lambda parts: None, eager=True)
     try:
         with patch.multiple(records, WORK_PER_LOSS=0, RETRY_S_MAX=0), patch.object(race, "FIRST_CALLS", math.inf):

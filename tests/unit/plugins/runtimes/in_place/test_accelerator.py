@@ -14,6 +14,7 @@ from idunno.plugins.runtimes.in_place import accelerator, records
 from idunno.plugins.runtimes.in_place.accelerator import RELOADED, SLOWER, Accelerator
 from idunno.plugins.runtimes.in_place.records import CALLS_MIN
 from idunno.runner.load import load_model
+from idunno.sandbox.child.after_import import after_import
 from tests.support.python_models import serve  # noqa: F401
 from tests.support.samples.compiled_models import NUMBERS, WORDS, deploy, make, training  # noqa: F401
 from tests.unit.plugins.runtimes.in_place.observations import accelerated, described, observed
@@ -25,7 +26,7 @@ ROWS = np.random.default_rng(0).normal(size=(60, 3))
 @pytest.fixture
 def start(monkeypatch):
     """Turns acceleration on, and returns the list that gets an item for each mismatch."""
-    hooks.install()
+    after_import(hooks.patches())
     monkeypatch.setattr(hooks, "accelerator", None)
     monkeypatch.setattr(records, "WORK_S", 0)
 

@@ -7,6 +7,7 @@ from idunno.plugins.runtimes.compiled import hooks
 from idunno.plugins.runtimes.compiled.model import Compiler
 from idunno.plugins.runtimes.in_place import ahead
 from idunno.plugins.runtimes.in_place.accelerator import Accelerator
+from idunno.sandbox.child.after_import import after_import
 from tests.support.samples.compiled_models import make
 
 ROWS = np.random.default_rng(0).normal(size=(60, 3))
@@ -14,7 +15,7 @@ ROWS = np.random.default_rng(0).normal(size=(60, 3))
 
 @pytest.fixture(params=["LGBMRegressor", "XGBRegressor"])
 def model(request, monkeypatch):
-    hooks.install()
+    after_import(hooks.patches())
     model = make(request.param).fit(ROWS, ROWS[:, 0])
     monkeypatch.setattr(ahead.gc, "get_objects", lambda: [ROWS, make(request.param), model])
     monkeypatch.setattr(hooks, "accelerator", Accelerator(pytest.fail, lambda parts: None, eager=True))

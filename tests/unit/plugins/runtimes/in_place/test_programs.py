@@ -12,7 +12,7 @@ from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import StandardScaler
 from threadpoolctl import threadpool_limits
 
-from idunno.runner.jobs.threads import on_all_cores
+from idunno.plugins.runtimes.in_place.threads import on_all_cores
 from tests.support.seeds import seeds
 from tests.unit.plugins.runtimes.in_place.observations import accelerated, difference
 from tests.unit.plugins.runtimes.in_place.random_models import RECIPES

@@ -11,7 +11,7 @@ import idunno
 from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.features.notebook.client.fitted import FittedObject
 from idunno.models import model_toml
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.files import ENTRY
 from idunno.runner.load import load_model
 from tests.support.python_models import write
 
