@@ -12,17 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from idunno.plugins.runtimes.common.files import MEMBER_BYTES_MAX, first, with_packages, yaml_value
-from idunno.plugins.runtimes.interface import Found, InvalidArgument, Kind, ModelFile
-from idunno.plugins.runtimes.interface.finding import (
-    files_in,
-    found_file,
-    lines_of,
-    merged,
-    needs_own_server,
-    only_file,
-    pinned,
-    readable,
-)
+from idunno.plugins.runtimes.interface import Found, InvalidArgument, Kind, ModelFile, finding
 
 BUNDLE: Final = "bentoml.yml"
 BENTO: Final = "bento.yaml"
@@ -35,16 +25,16 @@ def find(path: Path, api: str) -> Found | None:
         return _bundle(path, api)
     if (path / BENTO).is_file():
         texts = {name: (path / name).read_bytes() for name in (BENTO, *PACKAGE_LISTS) if (path / name).is_file()}
-        found = Found([*files_in(path), *_models(path, texts[BENTO])])
-    elif (archive := only_file(path, lambda one: one.suffix.lower() == ".bento")) is not None:
-        found, texts = found_file(path, archive), _texts(archive)
+        found = Found([*finding.files_in(path), *_models(path, texts[BENTO])])
+    elif (archive := finding.only_file(path, lambda one: one.suffix.lower() == ".bento")) is not None:
+        found, texts = finding.found_file(path, archive), _texts(archive)
     elif (path / "bentofile.yaml").is_file() and not any(path.glob("*.onnx")) and not (path / "model.py").exists():
-        raise needs_own_server(f"{path} is a BentoML project: run `bentoml build`, and deploy the bento")
+        raise finding.needs_own_server(f"{path} is a BentoML project: run `bentoml build`, and deploy the bento")
     else:
         return None
-    own = lines_of(next((texts[name] for name in PACKAGE_LISTS if name in texts), b""))
+    own = finding.lines_of(next((texts[name] for name in PACKAGE_LISTS if name in texts), b""))
     own = [line for line in own if not line.startswith("--")]  # where the builder found them
-    needed = merged(own, [pinned("bentoml", yaml_value(texts[BENTO], "bentoml_version"))])
+    needed = finding.merged(own, [finding.pinned("bentoml", yaml_value(texts[BENTO], "bentoml_version"))])
     return replace(found, api=api, requirements=needed)
 
 
@@ -53,7 +43,7 @@ def _bundle(folder: Path, api: str) -> Found:
     apis = re.findall(r"^ {0,4}- name: (\S+)", first(rb"^apis:\s*\n((?:[ -].*\n|\s*\n)+)", config), re.MULTILINE)
     if api not in apis and (api or len(apis) != 1):
         raise InvalidArgument(f"{folder} has the entry points {', '.join(apis) or 'none'}: select one with --api")
-    files = with_packages(files_in(folder), ["pandas", "joblib", "cloudpickle"], without="bentoml")
+    files = with_packages(finding.files_in(folder), ["pandas", "joblib", "cloudpickle"], without="bentoml")
     return Found(files, api=api or apis[0])
 
 
@@ -69,14 +59,14 @@ def _models(bento: Path, config: bytes) -> list[ModelFile]:
             continue
         if bentos.name != "bentos" or not stored.is_dir():
             raise InvalidArgument(f"{bento} lacks the model {name}:{version}: deploy the file of `bentoml export`")
-        files += files_in(stored, f"{place}/")
+        files += finding.files_in(stored, f"{place}/")
     return files
 
 
 def _texts(archive: Path) -> dict[str, bytes]:
     found = {}
     try:
-        with readable(archive), tarfile.open(archive) as tar:
+        with finding.readable(archive), tarfile.open(archive) as tar:
             for member in tar:
                 name = member.name.removeprefix("./")
                 if name in (BENTO, *PACKAGE_LISTS) and member.isfile() and (file := tar.extractfile(member)):

@@ -13,8 +13,9 @@ from idunno.plugins.runtimes.encoder.engine import Engine
 from idunno.plugins.runtimes.encoder.functions import ACTIVATIONS
 from idunno.plugins.runtimes.encoder.settings import Settings
 from idunno.plugins.runtimes.encoder.tokens import Row
-from idunno.plugins.runtimes.interface import JSON, TEXT, InvalidArgument, Parameter, Predictor, TensorSpec, finish
+from idunno.plugins.runtimes.interface import JSON, TEXT, InvalidArgument, Parameter, Predictor, TensorSpec
 from idunno.plugins.runtimes.interface.arrays import Array
+from idunno.plugins.runtimes.interface.endpoints import finish
 
 CANDIDATES_MAX: Final = 100
 """The model runs once for each candidate label of each text."""

@@ -15,21 +15,17 @@ from idunno.plugins.runtimes.encoder.limits import forbids_truncation
 from idunno.plugins.runtimes.encoder.settings import Layer, Settings
 from idunno.plugins.runtimes.encoder.tokens import Row
 from idunno.plugins.runtimes.encoder.weights import tensors_in
-from idunno.plugins.runtimes.interface import (
+from idunno.plugins.runtimes.interface import Parameter, Predictor, TensorSpec, join_notes, listed
+from idunno.plugins.runtimes.interface.arrays import Array
+from idunno.plugins.runtimes.interface.endpoints import (
     EMBEDDINGS,
     ApiError,
     Call,
-    Parameter,
-    Predictor,
     Reply,
     Steps,
-    TensorSpec,
-    join_notes,
-    listed,
     refuse_token_ids,
+    request_fields,
 )
-from idunno.plugins.runtimes.interface.arrays import Array
-from idunno.plugins.runtimes.interface.loading import request_fields
 
 INPUTS_MAX: Final = 2_048
 """OpenAI's limit for one request."""

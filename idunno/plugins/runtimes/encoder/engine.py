@@ -17,8 +17,9 @@ from idunno.plugins.runtimes.encoder import bert
 from idunno.plugins.runtimes.encoder.settings import HEADS, Settings
 from idunno.plugins.runtimes.encoder.tokens import Row, TextTokenizer, Tokens
 from idunno.plugins.runtimes.encoder.weights import tensors_in
-from idunno.plugins.runtimes.interface import ApiError, ModelFailed, Setup, Truncation, finish
+from idunno.plugins.runtimes.interface import ModelFailed, Setup, Truncation
 from idunno.plugins.runtimes.interface.arrays import Array
+from idunno.plugins.runtimes.interface.endpoints import ApiError, finish
 from idunno.plugins.runtimes.onnx.errors import reason
 
 RUN_TOKENS: Final = 256

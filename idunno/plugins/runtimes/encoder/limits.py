@@ -6,8 +6,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from idunno.plugins.runtimes.encoder.settings import Tokenization
-from idunno.plugins.runtimes.interface import ApiError
-from idunno.plugins.runtimes.interface.loading import request_fields
+from idunno.plugins.runtimes.interface.endpoints import ApiError, request_fields
 
 _LIMITS: Final = ("max_tokens_per_doc", "truncate_prompt_tokens")
 _MODES: Final = ("truncate", "truncation", "truncation_direction", "truncation_side")

@@ -16,9 +16,9 @@ from idunno.plugins.runtimes.encoder.functions import ACTIVATIONS, sigmoid
 from idunno.plugins.runtimes.encoder.limits import forbids_truncation
 from idunno.plugins.runtimes.encoder.settings import Settings
 from idunno.plugins.runtimes.encoder.tokens import Row
-from idunno.plugins.runtimes.interface import RERANK, TEXT, Call, Predictor, Reply, Steps, TensorSpec
+from idunno.plugins.runtimes.interface import TEXT, Predictor, TensorSpec
 from idunno.plugins.runtimes.interface.arrays import Array
-from idunno.plugins.runtimes.interface.loading import request_fields
+from idunno.plugins.runtimes.interface.endpoints import RERANK, Call, Reply, Steps, request_fields
 
 DOCUMENTS_MAX: Final = 2_048
 

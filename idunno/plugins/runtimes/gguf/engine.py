@@ -20,8 +20,9 @@ import msgspec
 
 from idunno.plugins.runtimes.gguf.sizes import Sizes
 from idunno.plugins.runtimes.gguf.slots import Slots, Work
-from idunno.plugins.runtimes.interface import COUNT_ONLY, WAIT, ApiError, Call, ModelFailed, Wait
+from idunno.plugins.runtimes.interface import ModelFailed
 from idunno.plugins.runtimes.interface.chat import ChatRequest, prefixes_of, without_trace
+from idunno.plugins.runtimes.interface.endpoints import COUNT_ONLY, WAIT, ApiError, Call, Wait
 
 BATCH_TOKENS: Final = 32
 """The tokens of prompts that are read in one step. Other streams and a cancellation wait for that

@@ -9,8 +9,9 @@ from idunno.plugins.runtimes.gguf import requests, sizes
 from idunno.plugins.runtimes.gguf.engine import TEMPLATE_REFUSES, Engine
 from idunno.plugins.runtimes.gguf.header import generator_header
 from idunno.plugins.runtimes.gguf.responses import respond
-from idunno.plugins.runtimes.interface import CHAT, COMPLETIONS, COUNT_ONLY, Call, Handler, Predictor, Setup, Steps
+from idunno.plugins.runtimes.interface import Predictor, Setup
 from idunno.plugins.runtimes.interface.chat import Demands, calls, chat_predictor
+from idunno.plugins.runtimes.interface.endpoints import CHAT, COMPLETIONS, COUNT_ONLY, Call, Handler, Steps
 from idunno.plugins.runtimes.interface.loading import extended
 
 _TOOL_LOOP: Final = {

@@ -15,9 +15,9 @@ from msgspec import Meta, Struct
 
 from idunno.plugins.runtimes.gguf import schemas
 from idunno.plugins.runtimes.gguf.header import Header
-from idunno.plugins.runtimes.interface import PREFILL, ApiError, Call, join_notes, listed
+from idunno.plugins.runtimes.interface import join_notes, listed
 from idunno.plugins.runtimes.interface.chat import IMAGES, SINGLE_CALLS, ChatRequest
-from idunno.plugins.runtimes.interface.loading import request_fields
+from idunno.plugins.runtimes.interface.endpoints import PREFILL, ApiError, Call, request_fields
 
 CHOICES_MAX: Final = 128
 COMPLETION_TOKENS: Final = 16

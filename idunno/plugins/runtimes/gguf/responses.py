@@ -11,7 +11,8 @@ from contextlib import closing
 
 from idunno.plugins.runtimes.gguf.requests import Generation
 from idunno.plugins.runtimes.gguf.stops import Chunks, Json, until_stop
-from idunno.plugins.runtimes.interface import WAIT, Reply, Steps, join_notes
+from idunno.plugins.runtimes.interface import join_notes
+from idunno.plugins.runtimes.interface.endpoints import WAIT, Reply, Steps
 
 
 def respond(generation: Generation, chunks: Callable[[Json], Chunks]) -> Steps:

@@ -13,8 +13,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from idunno.plugins.runtimes.gguf.patterns import UnsupportedPattern, rewrite
-from idunno.plugins.runtimes.interface import ApiError
-from idunno.plugins.runtimes.interface.loading import request_fields
+from idunno.plugins.runtimes.interface.endpoints import ApiError, request_fields
 
 Schema: TypeAlias = dict[str, Any]
 

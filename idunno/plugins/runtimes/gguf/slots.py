@@ -14,8 +14,8 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from typing import Final
 
-from idunno.plugins.runtimes.interface import ApiError, SlotReport
 from idunno.plugins.runtimes.interface.chat import TURNS_MAX, Prefixes, turns_behind
+from idunno.plugins.runtimes.interface.endpoints import ApiError, SlotReport
 
 WAITING_MAX: Final = 64
 """The limit of live requests that wait. A job opens only a few rows at a time."""

@@ -10,7 +10,7 @@ from collections.abc import Generator, Sequence
 from contextlib import closing
 from typing import Any, TypeAlias
 
-from idunno.plugins.runtimes.interface import WAIT, Wait
+from idunno.plugins.runtimes.interface.endpoints import WAIT, Wait
 
 Json: TypeAlias = dict[str, Any]
 Chunks: TypeAlias = Generator[Json | Wait, None, None]

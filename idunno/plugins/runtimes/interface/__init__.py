@@ -8,6 +8,7 @@
 #   loading    running a model, in its process
 #   arrays     rows as arrays: cells, categories and images
 #   compiling  compiled models: the tree kernel, and hooks into libraries
+#   endpoints  handlers of the OpenAI API
 #   chat       chat models
 
 # Errors, and pieces of their messages.
@@ -29,7 +30,3 @@ from idunno.models.signature import Column, ImagePreprocessing, Parameter, Signa
 # The settings beside a model: model.toml, the configs of transformers, and those of an object.
 from idunno.models import configs, model_toml, objects
 from idunno.models.parts import Parts
-
-# The endpoints of the OpenAI API, and what their handlers are made of.
-from idunno.models.openai import CHAT, COMPLETIONS, COUNT_ONLY, EMBEDDINGS, PREFILL, RERANK, TRANSCRIPTIONS
-from idunno.models.openai import WAIT, ApiError, Call, Handler, Reply, SlotReport, Steps, Wait, finish, refuse_token_ids

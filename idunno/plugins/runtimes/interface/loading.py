@@ -9,10 +9,9 @@ from idunno.runner.signatures.graphs import GraphModel
 from idunno.inputs.tensors.feeds import Group
 from idunno.runner.interface.model import CallContext, Results
 
-# The batch that `predict` gets, and the fields of requests that a model must refuse.
+# The batch that `predict` gets.
 from idunno.inputs.tables.frames import Frame
 from idunno.runner.adapters.batches import batch_of, by_column
-from idunno.models import request_fields
 
 # Python code that a model brings.
 from idunno.runner.interface.model_code import enter, imported, signature_of, waited

@@ -9,16 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from idunno.plugins.runtimes.common.files import first, with_packages, yaml_value
-from idunno.plugins.runtimes.interface import Found, InvalidArgument, Kind
-from idunno.plugins.runtimes.interface.finding import (
-    BY_CODE,
-    REQUIREMENTS,
-    files_in,
-    lines_in,
-    lines_of,
-    merged,
-    pinned,
-)
+from idunno.plugins.runtimes.interface import Found, InvalidArgument, Kind, finding
 from idunno.plugins.runtimes.registry import FOLDER_MARKERS
 
 DESCRIPTION: Final = FOLDER_MARKERS["mlflow"]
@@ -38,23 +29,25 @@ def find(path: Path, api: str) -> Found | None:
     if loader in ("mlflow.onnx", "mlflow.spark") and path == folder:
         return None
     if not loader:
-        raise InvalidArgument(f"{folder / DESCRIPTION} has no flavour python_function: {BY_CODE}")
-    files, needed = files_in(folder), requirements(folder)
-    if (folder / REQUIREMENTS).is_file() and needed != lines_of((folder / REQUIREMENTS).read_bytes()):
+        raise InvalidArgument(f"{folder / DESCRIPTION} has no flavour python_function: {finding.BY_CODE}")
+    files, needed = finding.files_in(folder), requirements(folder)
+    if (folder / finding.REQUIREMENTS).is_file() and needed != finding.lines_of(
+        (folder / finding.REQUIREMENTS).read_bytes()
+    ):
         files = with_packages(files, needed)
     return Found(files, requirements=needed)
 
 
 def requirements(folder: Path) -> list[str]:
     """Those of requirements.txt. Folders from before MLflow 1.18 have them only in conda.yaml."""
-    if (folder / REQUIREMENTS).is_file():
-        lines = lines_in(folder / REQUIREMENTS)
+    if (folder / finding.REQUIREMENTS).is_file():
+        lines = finding.lines_in(folder / finding.REQUIREMENTS)
     else:
         conda = (folder / "conda.yaml").read_bytes() if (folder / "conda.yaml").is_file() else b""
         named = re.findall(r"- +(\S.*)", first(rb"- pip:\s*\n((?: +- .*\n?)+)", conda))
         version = yaml_value((folder / DESCRIPTION).read_bytes(), "mlflow_version")
-        lines = merged([line.strip() for line in named], [pinned("mlflow", version)])
-    return merged(lines, ["setuptools<82"]) if any(map(OLD_MLFLOW.match, lines)) else lines
+        lines = finding.merged([line.strip() for line in named], [finding.pinned("mlflow", version)])
+    return finding.merged(lines, ["setuptools<82"]) if any(map(OLD_MLFLOW.match, lines)) else lines
 
 
 def _opens(files: Mapping[str, Path]) -> list[str]:

@@ -12,19 +12,9 @@ from typing import Final
 
 from idunno.plugins.runtimes.boosters.find import OLD_SCIKIT_LEARN, pickle_requirements, xgboost_version
 from idunno.plugins.runtimes.common.files import first, members, only_of_format
-from idunno.plugins.runtimes.interface import Found, InvalidArgument, Kind, listed, model_toml, objects
-from idunno.plugins.runtimes.interface.finding import (
-    ENTRY,
-    PICKLES,
-    REQUIREMENTS,
-    found_file,
-    head,
-    numbers_of,
-    pieces,
-    pinned,
-)
+from idunno.plugins.runtimes.interface import Found, InvalidArgument, Kind, finding, listed, model_toml, objects
 
-SUFFIXES: Final = (".skops", *PICKLES)
+SUFFIXES: Final = (".skops", *finding.PICKLES)
 PACKAGES: Final = {
     "sklearn": "scikit-learn",
     **{name: name for name in ("xgboost", "lightgbm", "catboost", "statsmodels")},
@@ -53,9 +43,9 @@ def find(path: Path, api: str) -> Found | None:
     if model is None:
         return None
     saved = saved_versions(model)
-    found = found_file(path, model, _requirements(model, saved), api)
+    found = finding.found_file(path, model, _requirements(model, saved), api)
     unknown = [package for package, version in saved.items() if not version and package not in _STABLE]
-    if (saved and not unknown) or any(file.name == REQUIREMENTS for file in found.files):
+    if (saved and not unknown) or any(file.name == finding.REQUIREMENTS for file in found.files):
         return found
     note = (
         f"{model} does not record which versions{' of ' * bool(unknown)}{listed(unknown)} saved it, so the newest are "
@@ -67,7 +57,7 @@ def find(path: Path, api: str) -> Found | None:
 def saved_versions(model: Path) -> dict[str, str]:
     """The packages that the file uses, each with the release that saved it, or "". Raises
     InvalidArgument."""
-    return versions_in(pieces(model) if head(model, 2) != b"PK" else [_schema(model)])
+    return versions_in(finding.pieces(model) if finding.head(model, 2) != b"PK" else [_schema(model)])
 
 
 def versions_in(contents: Iterable[bytes]) -> dict[str, str]:
@@ -88,16 +78,16 @@ def requirements(model: Path) -> list[str]:
 
 def _requirements(model: Path, saved: Mapping[str, str]) -> list[str]:
     version = saved.get("scikit-learn", "")
-    needed = [pinned("scikit-learn", version), "pandas"]
+    needed = [finding.pinned("scikit-learn", version), "pandas"]
     for package, its_version in saved.items():
         needed += pickle_requirements(package, its_version) if package != "scikit-learn" else []
-    if version and numbers_of(version) < NUMPY_2_SINCE["scikit-learn"]:
+    if version and finding.numbers_of(version) < NUMPY_2_SINCE["scikit-learn"]:
         needed.append("numpy<2")
     if "==" in needed[0]:  # it has worked beside the others
         needed = [line for line in needed if line != OLD_SCIKIT_LEARN]
-    if head(model, 2) != b"PK":
+    if finding.head(model, 2) != b"PK":
         return list(dict.fromkeys([*needed, "joblib"]))
-    skops = pinned("skops", first(rb'"_skops_version": *"(.*?)"', _schema(model))).replace("==", ">=")
+    skops = finding.pinned("skops", first(rb'"_skops_version": *"(.*?)"', _schema(model))).replace("==", ">=")
     return list(dict.fromkeys([*needed, skops]))
 
 
@@ -111,7 +101,7 @@ def _schema(model: Path) -> bytes:
 def is_alone(folder: Path) -> bool:
     """Whether the pickle has no file beside it that its code could import or open. Loading it then
     leaves the process as it is."""
-    ours = (ENTRY, REQUIREMENTS, model_toml.NAME, objects.NAME)
+    ours = (finding.ENTRY, finding.REQUIREMENTS, model_toml.NAME, objects.NAME)
     return len([path for path in folder.iterdir() if path.name not in ours]) == 1
 
 

@@ -14,7 +14,7 @@ import av
 import numpy as np
 import numpy.typing as npt
 
-from idunno.plugins.runtimes.interface import ApiError
+from idunno.plugins.runtimes.interface.endpoints import ApiError
 
 RATE: Final = 16_000
 HOURS_MAX: Final = 12

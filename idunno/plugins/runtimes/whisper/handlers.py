@@ -10,21 +10,17 @@ from typing import Annotated, Any, Final, Literal
 
 import msgspec
 
-from idunno.plugins.runtimes.interface import (
-    SPEECH,
+from idunno.plugins.runtimes.interface import SPEECH, Exhausted, Parameter, Predictor, listed
+from idunno.plugins.runtimes.interface.endpoints import (
     TRANSCRIPTIONS,
     WAIT,
     ApiError,
     Call,
-    Exhausted,
-    Parameter,
-    Predictor,
     Reply,
     Steps,
     Wait,
-    listed,
+    request_fields,
 )
-from idunno.plugins.runtimes.interface.loading import request_fields
 from idunno.plugins.runtimes.whisper.transcript import Transcript
 from idunno.plugins.runtimes.whisper.windows import Engine, Transcription, Wanted
 
