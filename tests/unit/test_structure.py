@@ -43,7 +43,7 @@ NEVER = {
 PLUGGABLE = ("features",)
 LAYER_OF_FAMILY = {"runtimes": "runtimes", "protocols": "gateway", "connectors": "client"}
 """A family of plug-ins follows the rules of the package in whose process it runs."""
-INTERFACE_BUDGETS = [("runtimes", 210, 46), ("protocols", 230, 30), ("connectors", 290, 17)]
+INTERFACE_BUDGETS = [("runtimes", 115, 39), ("protocols", 230, 30), ("connectors", 290, 17)]
 """Its lines, and the modules of the core that it imports. Before you raise one, see whether the
 code belongs into the family, or the job into the core."""
 LAYER_OF_PART = {

@@ -75,8 +75,7 @@ async def put_model(
 def without_settings(files: Sequence[FileVersion]) -> list[FileVersion]:
     """A version's files, except those that a deploy of a single file may store with it."""
     from idunno.models import model_toml
-    from idunno.models.kinds.files import REQUIREMENTS
-    from idunno.models.kinds.folders import ENTRY
+    from idunno.models.kinds.files import ENTRY, REQUIREMENTS
 
     return [file for file in files if file.path not in (ENTRY, REQUIREMENTS, model_toml.NAME)]
 
