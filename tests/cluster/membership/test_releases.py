@@ -25,7 +25,13 @@ OLDER_COMMIT = "e2d7df0b92ba45f2e80e6052129584cd559bb794"
 assert STATE_MACHINE_VERSION <= 12, "a new machine version: PREVIOUS is another one now"
 
 ROWS = 300 * max(1, (os.cpu_count() or 1) // 3)  # in proportion to the slots of a node
-STREAM = "def predict(batch: list):\n    return batch\n\ndef stream(row, *, times=1):\n    yield from [row] * times\n"
+STREAM = """
+def predict(batch: list):
+    return [1 / row for row in batch]
+
+def stream(row, *, times=1):
+    yield from [row] * times
+"""
 MODEL = "import time\n\ndef predict(batch):\n    time.sleep(0.05)\n    return batch[:, 0] * 2\n"
 STAGES = {  # the first returns float32, which the second must get alike from both releases
     "double": (MODEL, 'type = "float32"\ncolumns = ["x", "z"]'),
@@ -98,17 +104,19 @@ def check_both_clients(cluster: Mixed, releases: list[str]) -> None:
         assert (found["nodes"], found["versions"]) == ("ok", "warning")
 
 
-def check_streams_across_releases(cluster: Mixed) -> None:
-    """The gateway is of one release, and the only worker that is not paused of the other."""
-    for gateway, worker in (("n1", "n3"), ("n3", "n1")):
+def check_requests_across_releases(cluster: Mixed, folder: Path) -> None:
+    """Each model has one worker, so the other gateways must forward to it. Only n3 is old."""
+    (folder / "repeat.py").write_text(STREAM)
+    with idunno.connect(cluster.directory) as client:
+        models = {client.deploy(name, folder / "repeat.py", workers=1).workers[0].node: name for name in "abc"}
+    assert {"n3"} < models.keys()
+    for gateway in ("n1", "n3"):
         with idunno.connect(cluster.directory / gateway) as client:
-            for name in {*cluster.names()} - {worker}:
-                client.pause(name)
-            assert list(client.stream("repeat", "a", params={"times": 3})) == ["a"] * 3
-            with pytest.raises(idunno.IdunnoError) as refused:
-                client.predict("double", [[1, 0], ["x", 0]])
-            assert refused.value.bad_row[0] == 1
-        on_all_nodes(cluster, "resume")
+            for model in models.values():
+                assert list(client.stream(model, "a", params={"times": 3})) == ["a"] * 3
+                with pytest.raises(idunno.IdunnoError) as refused:
+                    client.predict(model, [1, 0, 2])
+                assert refused.value.bad_row[0] == 1
 
 
 def test_nodes_and_clients_of_the_previous_release_run_beside_this_one(tmp_path: Path) -> None:
@@ -128,10 +136,8 @@ def test_nodes_and_clients_of_the_previous_release_run_beside_this_one(tmp_path:
             cluster.directory / "n1"
         ) as client:  # the old node must be able to read this deploy in the log
             client.deploy("double", tmp_path / "double.py", workers=3, must_answer=True)
-            (tmp_path / "repeat.py").write_text(STREAM)
-            client.deploy("repeat", tmp_path / "repeat.py", workers=3)
         check_both_clients(cluster, [VERSION, VERSION, PREVIOUS])
-        check_streams_across_releases(cluster)
+        check_requests_across_releases(cluster, tmp_path)
         cluster.restart("n2", old)  # and back
         cluster.led_by(["n2", "n3"], TOP)
         check_both_clients(cluster, [VERSION, PREVIOUS, PREVIOUS])
