@@ -81,6 +81,7 @@ class Load(msgspec.Struct, frozen=True, tag="load"):
     served_at: tuple[str, ...] = ()
     timeouts: TimeoutSettings = NO_TIMEOUTS
     is_checked: bool = False  # the version serves only if it gives its deployer's expected outputs
+    is_of_first_release: bool = False  # if it also has no signature (runner/signatures/stored_images.py)
 
     @property
     def may_write(self) -> bool:

@@ -113,6 +113,7 @@ from idunno.runner.load import import_libraries, load_model
 from idunno.runner.load_failures import where_it_recurs
 from idunno.runner.requests import RequestHandler, answer_example
 from idunno.runner.serve_loop import ServeLoop
+from idunno.runner.signatures.stored_images import with_former_image_rule
 from idunno.runner.stop.ending import ENDING
 from idunno.runner.watchdog import Watchdog
 from idunno.runner.web import main_thread
@@ -301,6 +302,8 @@ class ModelRunner:
         if is_new and kind(request.runtime).runs_code:
             signature = replace(model.signature, own_defaults=own_defaults)
             model = BatchedModel(model.inner, published(signature, Path(request.folder), request.secrets))
+        if is_new and request.is_of_first_release:
+            model = BatchedModel(model.inner, with_former_image_rule(model.signature))
         device = None if on_gpu is None else on_gpu.verify(model, Path(request.folder))
         model.inner.on_error = Tracebacks().show  # only now: synthetic rows are expected to fail
         self._tasks.sources.close()

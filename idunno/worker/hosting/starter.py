@@ -55,7 +55,7 @@ class ProcessStarter:
         self.load_ms = 0  # of the last load, as in control.Loaded
         self.device: DeviceUse | None = None  # likewise
         self._spec, self._code = PLAIN_PROCESS, ModelCode()
-        self._is_writable = self._may_fall_back = False
+        self._is_writable = self._may_fall_back = self._is_of_first_release = False
 
     def set_up(self, of_kind: Kind, spec: ProcessSpec, code: ModelCode) -> None:
         """Each load gives `spec` its GPU and the current settings, with their ports from `code`."""
@@ -73,6 +73,8 @@ class ProcessStarter:
         self._is_writable = self._assignment.is_writable and has_sources
         has_links = self._is_writable and sum(file.size for file in files) > COPIED_BYTES_MAX
         self._may_fall_back = has_links and of_kind.name != WEB and not self._assignment.access
+        # All versions since 0.5.0 are writable, and the first release took only one ONNX file.
+        self._is_of_first_release = not self._assignment.is_writable and of_kind.name == "onnx" and len(files) == 1
 
     @property
     def may_have_standby(self) -> bool:
@@ -191,7 +193,9 @@ class ProcessStarter:
         self._processes.attach(process, await self._spawn(spec))
         settings, folder = spec.settings, self._local_path(self._version.files.folder)
         request = Load(folder, self._assignment.runtime, process.threads, self._version.signature, check_batching)
-        request = replace(request, is_checked=self._assignment.awaits_example)
+        request = replace(
+            request, is_checked=self._assignment.awaits_example, is_of_first_release=self._is_of_first_release
+        )
         is_writable = is_writable or bool(settings.volumes and not spec.image)  # for the links
         role = ProcessRole(*self._key, is_private, is_writable, settings)
         if spec.fetched is not None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import itertools
 import json
 import os
+import shutil
 from pathlib import Path
 
 import pytest
@@ -20,6 +21,8 @@ from tests.cluster.membership.old_releases import PREVIOUS, PREVIOUS_COMMIT, Mix
 
 pytestmark = pytest.mark.cluster
 
+FIRST_COMMIT = "c815427"
+"""Release 0.1.0, which stored no signatures."""
 OLDER_COMMIT = "e2d7df0b92ba45f2e80e6052129584cd559bb794"
 """Release 0.3.0, of state machine version 6."""
 assert STATE_MACHINE_VERSION <= 12, "a new machine version: PREVIOUS is another one now"
@@ -230,3 +233,19 @@ def test_an_older_release_is_refused_and_its_cluster_reaches_the_floor_by_itself
         check_jobs_after_upgrade(cluster, lake, job)
         cluster.command("get", "large", str(tmp_path / "back"))
         assert (tmp_path / "back").read_bytes() == content
+
+
+def test_an_image_model_of_the_first_release_keeps_its_preprocessing_but_a_new_deploy_declares_it(
+    tmp_path: Path,
+) -> None:
+    model, seven = shutil.copy(TOP / "examples/digits/digits.onnx", tmp_path), TOP / "examples/digits/seven.png"
+    with Mixed(1, old_release(FIRST_COMMIT)) as cluster:
+        cluster.old_command("deploy", "stored", model)
+        cluster.restart("n1", TOP)
+        with idunno.connect(cluster.directory) as client:
+            client.upgrade()
+            client.deploy("declared", model, options={"image": "0..1"})
+            assert client.predict("stored", seven).outputs == client.predict("declared", seven).outputs
+            client.deploy("undeclared", model)
+            with pytest.raises(idunno.InvalidArgument):
+                client.predict("undeclared", seven)
