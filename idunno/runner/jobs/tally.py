@@ -51,7 +51,7 @@ def with_advice(error: BatchRejected, signature: Signature) -> BatchRejected:
     if error.count < HOPELESS_ROWS or isinstance(error, OutputRejected) or is_oom(error.reason):
         return error
     text = f"every row fails, so the model or its input types are at fault: {error.reason}"
-    if error.cause.kind != Why.ENVIRONMENT:  # else the input is not at fault
+    if error.cause.kind != Why.ENVIRONMENT and not signature.mismatches:  # else the packages are to blame
         by_code = "" if declares_tensors(signature.kind) else ", or convert the columns in a model.py"
         text += f"; compare the input with `idunno models NAME`, and correct it or model.toml{by_code}"
     return BatchRejected(error.count, text)
