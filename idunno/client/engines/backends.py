@@ -172,7 +172,7 @@ def _hosts() -> Any:
 
 
 def predictor_error(error: IdunnoError, *, wants_search: bool) -> IdunnoError:
-    """The error of a predictor's request. A rejected batch that names no row counts
-    as too large, so that its halves are searched."""
+    """The error of a predictor's request. A rejected batch, or another exception of the model's
+    environment, that names no row counts as too large, so that its halves are searched."""
     is_unsearched = wants_search and not error.bad_row and error.cause.kind in (Why.BATCH_REJECTED, Why.ENVIRONMENT)
     return TooLarge(str(error)) if is_unsearched else error

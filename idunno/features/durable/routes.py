@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from idunno.base.errors import DeadlineExceeded, IdunnoError, InvalidArgument, from_code
+from idunno.base.errors import DeadlineExceeded, IdunnoError, InvalidArgument
 from idunno.gateway.access.access import Access
 from idunno.gateway.access.clients import Connect, UserClients
 from idunno.gateway.applications.core.runs import SLO_MISSED, ApplicationResponse
@@ -104,7 +104,7 @@ class DurableRoutes:
                     f"there is no result yet{why}; the request continues: see /jobs/{info.job}"
                 ) from error
         if found.output is None:
-            return inference.failed(from_code(found.code, found.error))
+            return inference.failed(found.failure())
         values, variants = tuple(map(bytes, found.output)), tuple(found.variants)
         is_late = SLO_MISSED in found.default
         response = ApplicationResponse(

@@ -140,11 +140,11 @@ class DurableRequests:
         except IdunnoError as error:
             machine = self._node.machine
             if machine.applications.find(job.model) is None and machine.registry.find(job.model) is None:
-                return _error_response(NotFound(f"{job.model} was removed before it responded"))
+                return StoredResponse.of_error(NotFound(f"{job.model} was removed before it responded"))
             if error.code in PERMANENT_CODES:
-                return _error_response(error)
+                return StoredResponse.of_error(error)
             if self._has_waited_too_long(job):
-                return _error_response(DeadlineExceeded(f"{job.model} has not responded for an hour: {error}"))
+                return StoredResponse.of_error(DeadlineExceeded(f"{job.model} has not responded for an hour: {error}"))
             raise
 
     async def _predict(self, job: JobRecord, needs_s: float = 0.0) -> StoredResponse:
@@ -177,7 +177,3 @@ class DurableRequests:
         errors = int(response.output is None)
         command = CompleteTask(job.job, 0, self._node.id, put, size, blocks, content, 1 - errors, errors, Timing())
         await self._node.cluster.propose(command, actor=Actor(self._node.id, Role.NODE), timeout_s=DEADLINE_S)
-
-
-def _error_response(error: IdunnoError) -> StoredResponse:
-    return StoredResponse(0, error=str(error), code=error.code)

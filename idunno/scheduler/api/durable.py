@@ -6,6 +6,8 @@ from typing import Final
 
 import msgspec
 
+from idunno.base.causes.cause import Cause
+from idunno.base.errors import IdunnoError, received
 from idunno.scheduler.api.calls import JobInfo
 from idunno.wire.calls import Method, Role
 
@@ -33,6 +35,15 @@ class StoredResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     error: str = ""
     code: str = ""
     stages: list[str] = []  # the models that its texts may name, which a limited key must not see
+    cause: Cause | None = None  # of the error; 0.8.0 stores none
+
+    @classmethod
+    def of_error(cls, error: IdunnoError) -> StoredResponse:
+        # A row's reason is left out: it may name a stage, and the text has it.
+        return cls(0, error=str(error), code=error.code, cause=Cause(response=error.cause.response))
+
+    def failure(self) -> IdunnoError:
+        return received(self.code, self.error, self.cause)
 
 
 SUBMIT_REQUEST: Final = Method("job.submit-request", DurableRequest, JobInfo, Role.USER, known_by="job")

@@ -14,6 +14,7 @@ from idunno.client.engines.backends import predictor_error
 from idunno.gateway.inference.core.request import RequestTimedOut
 from idunno.models import invocations
 from idunno.runner.interface.model import BatchRejected
+from idunno.scheduler.api.durable import StoredResponse
 from idunno.wire.codec import decode, decode_error, encode, encode_error
 
 ERRORS = [
@@ -50,6 +51,16 @@ def test_the_same_words_without_the_cause_mean_nothing(error):
 def test_the_previous_release_tells_the_cause_by_the_words(error):
     head = decode(encode_error(error), OldErrorHead)
     assert decode_error(encode(head)).cause == error.cause
+
+
+def test_a_durable_request_keeps_the_status_of_mlflow_and_takes_none_from_words():
+    def stored(response):
+        return msgspec.json.decode(msgspec.json.encode(response), type=StoredResponse).failure()
+
+    error = invocations.encode_error(ModelFailed, 500, "INTERNAL_ERROR", "no")
+    for response in (StoredResponse.of_error(error), StoredResponse(0, error=str(error), code=error.code)):
+        assert invocations.decode_error(stored(response)) == (500, "INTERNAL_ERROR", "no")
+    assert invocations.decode_error(stored(StoredResponse.of_error(ModelFailed(str(error))))) is None
 
 
 def test_the_previous_release_reports_a_kill_in_words():
