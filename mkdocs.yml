@@ -147,6 +147,7 @@ nav:
       - internals/scheduler.md
       - internals/datasets.md
       - internals/features.md
+      - internals/connectors.md
       - internals/sdfs.md
       - internals/coordinator.md
       - internals/consensus.md

@@ -45,6 +45,7 @@ DEFINE_ALIASES = {
     "idunno/models/signature.py": "picture",
     "idunno/runner/interface/signature.py": "picture",
     "idunno/runner/signatures/graphs.py": "picture",
+    "idunno/runner/signatures/stored_images.py": "picture",
     "idunno/plugins/runtimes/encoder/tokens.py": "processors",  # a module of tokenizers
     "idunno/plugins/runtimes/encoder/answers.py": "questions",  # the input of question answering
     "idunno/plugins/runtimes/export/text_side.py": "processors",

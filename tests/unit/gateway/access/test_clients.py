@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from idunno.base.errors import InvalidArgument, PermissionDenied, Unauthenticated
+from idunno.features.schedules.api import SCHEDULES, ScheduleList
 from idunno.gateway.access.clients import UserClients, folder_of
 from idunno.node.gateway.user_calls import UserCalls
 from idunno.scheduler.api.applications import REMOVE_APPLICATION
@@ -30,7 +31,11 @@ async def test_the_node_serves_a_connection_with_the_role_that_its_roster_gives_
         await calls.serve(there, user)
         return await connect_socket(here, "this node", timeout_s)
 
+    async def no_schedules(call):
+        return ScheduleList([])
+
     server.register(REMOVE_APPLICATION, remove)
+    server.register(SCHEDULES, no_schedules)
     user_calls = UserClients(None, connect)
     async with user_calls.cluster_of(Actor("ada", Role.ADMIN)) as cluster:
         await cluster.remove_application("digits")

@@ -1,27 +1,13 @@
 # What is decided about an export before any weights are downloaded.
 from __future__ import annotations
 
-import json
-
 import pytest
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.kinds import assemble, find_model, select
-from idunno.models.kinds.repositories import Choices, Repository
+from idunno.models.kinds.repositories import Choices
 from idunno.plugins.runtimes.export.plans import text_export
-
-TEXT = {"config.json": {"model_type": "mpnet"}, "tokenizer.json": {}, "vocab.txt": None, "model.safetensors": None}
-VIT = {"model_type": "vit", "architectures": ["ViTForImageClassification"]}
-IMAGES = {"config.json": VIT, "preprocessor_config.json": {"size": 224}, "model.safetensors": None}
-CLIP = {"model_type": "clip", "architectures": ["CLIPModel"]}
-TIMM = {"architecture": "resnet18", "num_classes": 10, "pretrained_cfg": {}}
-
-
-def repository(files, *without):
-    """Only its JSON files can be read."""
-    sizes = {name: 1 for name in files if name not in without}
-    readable = {name: json.dumps(content).encode() for name, content in files.items() if content is not None}
-    return Repository("hf:some/model", sizes, readable.__getitem__)
+from tests.unit.plugins.runtimes.repositories import CLIP, IMAGES, TEXT, TIMM, VIT, repository
 
 
 def test_one_form_of_the_weights_and_of_the_vocabulary_is_selected():

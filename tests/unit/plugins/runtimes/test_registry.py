@@ -15,7 +15,7 @@ from idunno.models.kinds import select
 from idunno.models.kinds.repositories import Choices
 from idunno.plugins.runtimes import registry
 from idunno.plugins.runtimes.export.plans import text_export, text_side_export
-from tests.unit.plugins.runtimes.test_export_plans import CLIP, IMAGES, TEXT, repository
+from tests.unit.plugins.runtimes.repositories import CLIP, IMAGES, TEXT, repository
 
 SPEECH = {"config.json": {"model_type": "whisper"}, "tokenizer.json": {}, "model.safetensors": None}
 CONVERSIONS = {
