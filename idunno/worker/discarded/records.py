@@ -41,6 +41,9 @@ class SetRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     taken: list[str] = []  # its paths that a volume has taken over
     is_gone: bool = False  # its files are deleted
     not_kept: str = ""  # why, unless a volume has all of them
+    has_data: bool = False  # it has files that a volume would keep, and none has them
+    why_not_taken: str = ""  # why no volume has taken those
+    home: str = ""  # the name of its folder in the sandbox
 
 
 def guardian_of(version: ModelRecord) -> str:
