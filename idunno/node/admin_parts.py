@@ -65,7 +65,6 @@ class AdminParts(Parts):
             self.proofs,
             self.healer,
             None if self.serving is None else self.serving.gateway,
-            self.databases,
         )
         report.link_problems = self.link_monitor.problems
         if self.serving is not None:

@@ -35,7 +35,6 @@ from idunno.features.config.service.processes import ClusterSettings
 from idunno.features.connectivity.service.monitor import LinkMonitor
 from idunno.features.dashboard.service.service import DashboardService
 from idunno.features.datasets.service import DatasetService
-from idunno.features.discarded.service.databases import Databases
 from idunno.features.discarded.service.handlers import DiscardedService
 from idunno.features.durable.service import DurableRequests
 from idunno.features.exec.service.entry import ExecEntry
@@ -305,10 +304,8 @@ class Parts:
         self.user_code = UserCode(
             self.context, config, self.introduction, sandboxes=platform.sandboxes, cores=config.cores or platform.cores
         )
-        self.databases: Databases | None = None
         if (sets := self.user_code.discarded) is not None:
             DiscardedService(self.context, sets)
-            self.databases = Databases(self.machine, sets)
         replays = ReplayService(self.context)
         StopService(self.context)
         serve_parts(self.context, lambda *key: self.agent.thread_tuner.choice(*key))

@@ -22,7 +22,7 @@ from idunno.cli.common.options import (
     repeated,
     settings,
 )
-from idunno.cli.common.running import confirm, ending_work, note, protect_inputs, result, usage, work
+from idunno.cli.common.running import confirm, note, protect_inputs, result, usage, work
 from idunno.features.canary.cli import NO_RULE, check_rule
 
 if TYPE_CHECKING:
@@ -199,7 +199,7 @@ def promote(name: str, canary: int | None, rule: str | None, yes: bool) -> None:
             result({"model": name, "rule": given}, line)
             return
         note(line)
-    info = ending_work(lambda cluster: cluster.promote(name, canary or 100, yes=yes), yes=yes)
+    info = work(lambda cluster: cluster.promote(name, canary or 100, yes=yes))
     if canary:
         note(f"version {info.version} is a canary with {canary} % of the requests")
     show_deployed(info, began)
@@ -232,12 +232,10 @@ def apply(file: str, prune: bool, yes: bool, dry_run: bool, keep_owner: bool) ->
         confirm(f"permanently remove the {removed} marked with -", yes=yes or dry_run or not removed)
         return True
 
-    changes = ending_work(
+    changes = work(
         lambda cluster: cluster.apply(
             file, prune=prune, dry_run=dry_run, keep_owner=keep_owner, yes=yes, agreed=agreed, told=told
-        ),
-        yes=yes,
-        offers_volume=False,
+        )
     )
     done = f"{render.counted(len(changes), 'change')} {'to make' if dry_run else 'made'}"
     document = {"changes": changes, "applied": not dry_run} | ({"unchanged": unchanged} if unchanged else {})

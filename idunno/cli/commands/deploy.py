@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, Unpack
 
 import click
 
-from idunno.base.errors import IdunnoError, InvalidArgument, NotFound
+from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.cli.common import owners, render
 from idunno.cli.common.command_offer import offering_command, run_for_deploy
 from idunno.cli.common.deployed import show_deployed
@@ -35,7 +35,7 @@ from idunno.cli.common.project_options import (
     project_options,
     repeat_in_suggestions,
 )
-from idunno.cli.common.running import LossPrompt, connect, note, result, usage, work
+from idunno.cli.common.running import connect, note, result, usage, work
 from idunno.cli.common.wait_reason import WaitReason
 from idunno.cli.common.web_urls import WebUrls, web_urls
 from idunno.features.canary.cli import NO_RULE, check_rule
@@ -391,13 +391,6 @@ async def _deploy(cluster: Cluster, request: DeployRequest, terminal: _Terminal)
     from idunno.client.deploy.steps import run_deploy
 
     name = request.model
-    cluster._loss_prompt = prompt = LossPrompt(cluster, yes=request.yes)
-    with suppress(NotFound):  # the model is new
-        if prompt.may_offer and not request.rollout.is_trial:
-            from idunno.features.discarded.client.endings import before_ending
-
-            await before_ending(cluster, name, note)
-    prompt.stop_asking()  # nobody waits through a build for a prompt
     with render.bar(name, in_bytes=True) as bar:
         listener = Listener(
             told=terminal.tell,

@@ -201,17 +201,14 @@ def up(
 @command("down", section=Section.CLUSTER, brief="stop a local cluster", example="idunno down")
 @dir_option("The cluster's directory. [default: WHERE]")
 @click.option("--purge", is_flag=True, help="Delete DIR afterwards, with all data of the cluster.")
-@click.option("--yes", is_flag=True, help="Confirm --purge, as --dir does in a script; offer apps no volume.")
+@click.option("--yes", is_flag=True, help="Confirm --purge, as --dir does in a script.")
 def down(directory: str | None, purge: bool, yes: bool) -> None:
     """Stop the cluster of this machine. Its data stays, and `idunno up` starts it again."""
-    from idunno.features.discarded.cli import before_down
     from idunno.node.admin import up_and_down
     from idunno.node.directory.holder import ELSEWHERE
 
     where = local_directory(directory)
     what = _purged(where, named=directory is not None, yes=yes) if purge else ""
-    if not purge:
-        before_down(where, yes=yes)
     response = up_and_down.down(where, purge)
     _warn_of_kills(response)
     result(response, _stopped(response, where, what))

@@ -14,7 +14,7 @@ from idunno.base.text import some_of
 from idunno.cli.common import attention, render
 from idunno.cli.common.options import FOR_ONE, NODE, Section, Until, command, settings
 from idunno.cli.common.places import full_path, lost_own_address, named_cluster
-from idunno.cli.common.running import confirm, ending_work, note, result, usage, work
+from idunno.cli.common.running import confirm, note, result, usage, work
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -246,7 +246,7 @@ def leave(name: str | None, *, yes: bool) -> None:
             note(f"{going} is leaving: first its copies are moved, then its vote; `idunno repair` shows the progress")
         return await leaving
 
-    response = ending_work(body, yes=yes)
+    response = work(body)
     result(response, f"{response.name} has left: {response.text}")
 
 

@@ -11,8 +11,8 @@ from idunno.base.errors import IdunnoError
 from idunno.cli.commands.deploy import deploy
 from idunno.cli.common import attention, render
 from idunno.cli.common.deployed import show_deployed
-from idunno.cli.common.options import ANY, BATCH, MODEL, Count, Section, command, yes_to_losses
-from idunno.cli.common.running import confirm, ending_work, note, result, usage, work
+from idunno.cli.common.options import ANY, BATCH, MODEL, Count, Section, command, needless_yes
+from idunno.cli.common.running import confirm, note, result, usage, work
 from idunno.features.life_cycle import cli as life_cycle
 
 if TYPE_CHECKING:
@@ -26,34 +26,34 @@ NAMES_SHOWN: Final = 8
 @command("rollback", section=Section.EVERYDAY, brief="go back one version", example="idunno rollback digits")
 @click.argument("name", type=MODEL)
 @click.option("--to", type=Count(min=1), metavar="V", help="The version to serve. [default: the previous one]")
-@yes_to_losses
-def rollback(name: str, to: int | None, yes: bool) -> None:
+@needless_yes
+def rollback(name: str, to: int | None) -> None:
     """Serve the previous version of the model or web app NAME again, or abort its rollout.
 
     A second rollback goes further back. `idunno models NAME` lists the versions.
     """
     began = time.monotonic()
-    info = ending_work(lambda cluster: cluster.rollback(name, to), yes=yes)
+    info = work(lambda cluster: cluster.rollback(name, to))
     show_deployed(info, began)
 
 
 @command("restart", section=Section.MODELS, brief="restart a model", example="idunno restart digits")
 @click.argument("name", type=MODEL)
-@yes_to_losses
-def restart(name: str, yes: bool) -> None:
+@needless_yes
+def restart(name: str) -> None:
     """Replace the processes of the model NAME one by one, and retry its failed workers now.
 
     This does not restart a node, and does not read changed code. For new code, run `idunno deploy`
     again.
     """
-    nodes = ending_work(lambda cluster: cluster.restart(name), yes=yes)
+    nodes = work(lambda cluster: cluster.restart(name))
     result({"model": name, "nodes": nodes}, f"{name} restarted on {', '.join(nodes)}")
 
 
 @command("stop", section=Section.MODELS, brief="stop a model", example="idunno stop digits")
 @click.argument("name", type=MODEL, required=False, metavar="NAME")
-@yes_to_losses
-def stop(name: str | None, yes: bool) -> None:
+@needless_yes
+def stop(name: str | None) -> None:
     """End all processes of the model NAME, and release its GPUs, until `idunno start NAME`.
 
     Its versions, settings, host names and volume stay. Requests get 503, jobs wait, and deploys are
@@ -61,7 +61,7 @@ def stop(name: str | None, yes: bool) -> None:
     """
     if name is None:
         raise usage("`stop` needs the NAME of a model: try `down` (stop a local cluster) or `cancel` (stop a job)")
-    info = ending_work(lambda cluster: cluster.stop(name, told=note), yes=yes)
+    info = work(lambda cluster: cluster.stop(name, told=note))
     result(info, f"{name} is stopped until `idunno start {name}`")
 
 

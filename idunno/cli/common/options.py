@@ -392,4 +392,5 @@ def group[F: Callable[..., Any]](name: str, *, example: str, **attributes: Any) 
     return click.group(name, cls=Group, example=example, **attributes)
 
 
-yes_to_losses = click.option("--yes", is_flag=True, help="Do not offer a volume for the files outside one.")
+needless_yes = click.option("--yes", is_flag=True, hidden=True, expose_value=False)
+"""For a command that asks nothing, but that scripts give `--yes`."""

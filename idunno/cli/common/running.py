@@ -16,7 +16,7 @@ import sys
 import threading
 import time
 import warnings
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
@@ -266,40 +266,6 @@ def interruptible() -> Iterator[None]:
             # A handler in Python would miss a signal that comes just before the read.
             stack.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, signal.SIG_DFL))
         yield
-
-
-class LossPrompt:
-    """The offer of a volume before a command ends an app's process.
-    Its node keeps the files for a time anyway, so nothing needs a confirmation."""
-
-    def __init__(self, cluster: Cluster, *, yes: bool) -> None:
-        self._cluster, self.may_offer = cluster, can_ask() and not yes
-        self.asked: set[str] = set()
-
-    def ask(self, model: str, paths: Sequence[str]) -> bool:
-        self.asked.add(model)
-        if not (paths and self.may_offer):
-            return False
-        offer = f"First give {model} a volume with {', '.join(paths)}, which takes these files over?"
-        with interruptible():
-            return click.confirm(render.printable(offer), default=None, err=True)
-
-    def stop_asking(self) -> None:
-        self.may_offer = False
-
-    async def add_volume(self, model: str, paths: Sequence[str]) -> None:
-        await self._cluster.set_config(model, volumes=paths, told=note)
-
-
-def ending_work[T](body: Callable[[Cluster], Awaitable[T]], *, yes: bool, offers_volume: bool = True) -> T:
-    """As `work`, for a command that may end an app's process. One that would undo a new path
-    of the volume must not offer that."""
-
-    async def asking(cluster: Cluster) -> T:
-        cluster._loss_prompt = LossPrompt(cluster, yes=yes or not offers_volume)
-        return await body(cluster)
-
-    return work(asking)
 
 
 def seconds_since(began: float) -> float:

@@ -8,8 +8,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import uuid
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final, Protocol
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -85,21 +85,8 @@ def refuse_unless(action: str, *, yes: bool, refusal: Callable[[str], Exception]
         raise refusal(f"this would {action}: confirm it with yes=True in Python, or with `--yes` in a command")
 
 
-class LossPrompt(Protocol):
-    """A command's offer of a volume before an app's files are discarded."""
-
-    asked: set[str]  # the models; a command warns of each once
-
-    def ask(self, model: str, paths: Sequence[str]) -> bool:
-        """Whether the user wants a volume with these paths, if there are any."""
-        ...
-
-    async def add_volume(self, model: str, paths: Sequence[str]) -> None: ...
-
-
 class Base:
     _may_build = False  # whether a deploy may use this machine's Podman or Docker; never in a gateway
-    _loss_prompt: LossPrompt | None = None  # only a command has one
 
     def __init__(self, session: Session, files: FileClient, timeout_s: float | None) -> None:
         self.session = session

@@ -263,10 +263,8 @@ class Models(Base):
 
         >>> await cluster.restart("churn")
         """
-        from idunno.features.discarded.client.endings import before_ending
         from idunno.features.stops.client import reporting_kills
 
-        await before_ending(self, model, log.warning)
         info = await self._call(GET_MODEL, GetModel(model))
         if len(info.replicas) == 1:
             log.warning("warning: an outage of %s begins: its only replica stops, and loads again on its GPU", model)
@@ -285,11 +283,9 @@ class Models(Base):
         >>> await cluster.stop("digits")
         >>> await cluster.start("digits")
         """
-        from idunno.features.discarded.client.endings import before_ending
         from idunno.features.stops.client import awaiting_exits
 
         warn = told or log.warning
-        await before_ending(self, model, warn)
         async with awaiting_exits(self, model, warn, self._deadline(DEPLOY_S)):
             info = await self._change_routes(SET_STOPPED, StopModel(model, True, new_request()))
         await await_last_copy(self, model, warn)
@@ -327,7 +323,6 @@ class Models(Base):
         from idunno.client.deploy.waiting import until_deployed
         from idunno.client.serving.stored import serving_version
         from idunno.features.config.client.lasting import keep_for_name
-        from idunno.features.discarded.client.endings import before_ending
         from idunno.features.stops.client import reporting_kills
         from idunno.features.volumes.client.notices import explaining_files
 
@@ -338,7 +333,6 @@ class Models(Base):
         serving = await serving_version(self, model)
         if serving is not None and (to or not serving.history.coming) and (to or serving.before) in serving.versions:
             await keep_for_name(self, model, to or serving.before)
-        await before_ending(self, model, log.warning)
         info = await self._call(ROLLBACK, RollbackModel(model, new_request(), to or 0), deadline)
         if info.causes_outage:
             log.warning("%s", gpu_outage_in_words(model))
@@ -364,14 +358,11 @@ class Models(Base):
         """
         from idunno.client.deploy.checking import confirm_promotion
         from idunno.client.deploy.waiting import until_deployed
-        from idunno.features.discarded.client.endings import before_ending
         from idunno.features.stops.client import reporting_kills
 
         deadline = self._deadline(DEPLOY_S)
         owner = await owner_of(self, model)
         await confirm_promotion(self, model, yes=yes or percent == 0)
-        if percent == 100:
-            await before_ending(self, model, log.warning)
         info = await self._call(PROMOTE, PromoteVersion(model, percent, new_request()), deadline)
         async with reporting_kills(self, model, log.warning, deadline):
             info = await until_deployed(self, info, deadline, None)

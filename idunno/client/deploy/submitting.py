@@ -76,10 +76,6 @@ async def submit_version(
     message = _message(plan, upload)
     try:
         owner = await owner_of(client, model)
-        if owner and not plan.request.rollout.is_trial:  # `promote` ends the serving process
-            from idunno.features.discarded.client.endings import before_ending  # a first deploy ends none
-
-            await before_ending(client, model, listener.warn, found=listener.found)
         info = await client._call(DEPLOY, message, deadline)
     except IdunnoError as error:
         await discard_model(client, upload.files, error)

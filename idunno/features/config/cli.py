@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, TypedDict, Unpack, cast
 import click
 
 from idunno.cli.common import project_options, render
-from idunno.cli.common.options import LOCAL, TEXT, Count, Section, command, repeated, yes_to_losses
-from idunno.cli.common.running import ending_work, note, result, work
+from idunno.cli.common.options import LOCAL, TEXT, Count, Section, command, needless_yes, repeated
+from idunno.cli.common.running import note, result, work
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -124,8 +124,8 @@ class _Changes(TypedDict, total=False):
 )
 @click.option("--allow-images", is_flag=True, help="Let its owners, such as CI, deploy containers. For admins.")
 @repeated("--unset", metavar="KEY", help="Remove a setting, such as memory or env.THRESHOLD. May be repeated.")
-@yes_to_losses
-def config(model: str, yes: bool, **options: Unpack[_Changes]) -> None:
+@needless_yes
+def config(model: str, **options: Unpack[_Changes]) -> None:
     """Show or change the settings of the model NAME, which outlast its deploys.
 
     They can be set before the first deploy. A change restarts the processes in turn, and the
@@ -135,7 +135,7 @@ def config(model: str, yes: bool, **options: Unpack[_Changes]) -> None:
     """
     changes = cast(_Changes, {name: value for name, value in options.items() if value})
     if changes:
-        info = ending_work(lambda cluster: cluster.set_config(model, told=note, **changes), yes=yes)
+        info = work(lambda cluster: cluster.set_config(model, told=note, **changes))
     else:
         info = work(lambda cluster: cluster.config(model))
     result(info, lambda: _show(info))

@@ -20,7 +20,6 @@ REPORTED_KINDS: Final = frozenset(
         "model-settings",
         "gpu-unused",
         "state-lost",
-        "no-volume",
         "drift",
         "certificate",
         "system-limit",
@@ -69,20 +68,10 @@ def lost_state(model: str, reason: str, node: str) -> Attention:
     title = f"{model} has lost its state for lack of memory"
     why = (
         f"Its only process, on {node}, was ended: {reason[:ERROR_CHARACTERS_MAX].rstrip('.')}. What it held in memory "
-        "is gone, and its files outside a volume are discarded. Raise model_memory in node.toml, add a worker, or let "
-        f"idle apps sleep with `idunno config NAME --sleep-after 15m`. `idunno config {model} --volume PATH` keeps its files."
+        "is gone. Raise model_memory in node.toml, add a worker, or let idle apps sleep with "
+        "`idunno config NAME --sleep-after 15m`."
     )
     return Attention("soon", title, why, f"idunno models {model}", model=model, kind="state-lost")
-
-
-def unsaved_database(model: str) -> Attention:
-    """The entry names no file, since notifications carry it out of the cluster."""
-    why = (
-        "Each restart, deploy or crash takes its new rows away. Its owner sees the file, and the command for a volume "
-        f"that takes it over. If the rows need not last, run `idunno config {model} --ephemeral`."
-    )
-    title = f"{model} has a database outside a volume"
-    return Attention("soon", title, why, f"idunno models {model}", model=model, kind="no-volume")
 
 
 def outdated_settings(model: str, version: int, error: str, node: str) -> Attention:

@@ -1,4 +1,4 @@
-"""The RPC for refusals and changed files. Fields may be added, but not removed or changed."""
+"""The RPC for refusals. Its messages must stay readable for the last release."""
 
 from __future__ import annotations
 
@@ -15,16 +15,12 @@ class VersionReport(msgspec.Struct, frozen=True):
 
     version: int
     refusals: list[str] = []  # as sentences
-    changed: list[str] = []  # files of running processes
-    discarded: list[str] = []  # files of processes that have ended
-    to_keep: list[str] = []  # the paths for a volume that would keep both
     findings: list[Finding] = []  # the refusals as data
     causes: list[Finding] = []  # of its exceptions and failed installs; they count only if its deploy fails
 
 
 class AskReport(msgspec.Struct, frozen=True):
     model: str
-    is_exact: bool = False  # containers list their changes first, which takes a moment
 
 
 class SandboxReport(msgspec.Struct, frozen=True):
@@ -33,7 +29,6 @@ class SandboxReport(msgspec.Struct, frozen=True):
     closed_links: list[str] = []  # why its links, or those to it, lead nowhere
     has_unused_links: bool = False  # its serving version has no container
     has_causes: bool = False  # without it, a client of 0.8.0 looks for causes in the error's text
-    may_have_files: bool = False  # it is a web app, or has a volume, and is not ephemeral
 
 
 SANDBOX_REPORT: Final = Method("model.sandbox-report", AskReport, SandboxReport, Role.READER)

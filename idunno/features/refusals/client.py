@@ -1,4 +1,4 @@
-"""The warnings on what a model's sandboxes have refused, and on files that they discard."""
+"""The warnings on what a model's sandboxes have refused."""
 
 from __future__ import annotations
 
@@ -16,8 +16,7 @@ from idunno.client.connection.base import Base
 from idunno.client.serving.stored import own_settings, serving_version, stored_spec
 from idunno.features.refusals.api import SANDBOX_REPORT, AskReport, SandboxReport, VersionReport
 from idunno.models.fetched.record import INDEX_PATH
-from idunno.models.findings import Finding, Gain, Kind, Remedy
-from idunno.models.hosted.changed_files import how_to_keep, listed, volumes_for
+from idunno.models.findings import Finding, Gain
 from idunno.models.hosted.config import NO_CONFIG, ModelConfig, joined
 from idunno.models.hosted.link_advice import unused_links
 from idunno.models.kinds.launch import RUNSERVER, Launch, Start
@@ -46,19 +45,12 @@ def _refusals(found: SandboxReport, version: int) -> list[Finding]:
     return [*map(Finding.plain, found.closed_links), *report.findings]
 
 
-async def changed_files(client: Base, model: str) -> tuple[list[VersionReport], list[str]]:
-    """The versions whose running processes have files outside a volume, and the workers of an app
-    that have not responded."""
-    found = await _report(client, model, is_exact=True)
-    return [report for report in found.versions if report.changed], found.silent if found.may_have_files else []
-
-
 async def sandbox_warnings(client: Base, model: str, version: int) -> list[Finding]:
-    """The refusals of this version and of later ones, such as a canary, and the files of all."""
+    """The refusals of this version and of later ones, such as a canary."""
     try:
         found = await client.session.call(SANDBOX_REPORT, AskReport(model), timeout_s=REPORT_S)
     except IdunnoError as error:
-        return [Finding.plain(f"refusals and changed files are not known: {error}")]
+        return [Finding.plain(f"refusals are not known: {error}")]
     warnings = list(map(Finding.plain, found.closed_links))
     if found.has_unused_links:
         warnings.append(Finding.outside_container(Gain.LINKS, unused_links(model)))
@@ -68,14 +60,8 @@ async def sandbox_warnings(client: Base, model: str, version: int) -> list[Findi
             warnings += refusals
         elif report.version > version:
             warnings += [msgspec.structs.replace(one, text=f"in version {report.version}, {one}") for one in refusals]
-        if report.changed:
-            warnings.append(loss_of(model, report.version, report.changed, report.to_keep))
-        if report.discarded:
-            files = listed(report.discarded)
-            loss = f"a process of version {report.version} has ended, and its changes to {files} were discarded"
-            warnings.append(_lacking_volume(loss, model, report.to_keep))
     if nodes := ", ".join(found.silent):
-        warnings.append(Finding.plain(f"refusals and changed files on {nodes} are not known: see `idunno members`"))
+        warnings.append(Finding.plain(f"refusals on {nodes} are not known: see `idunno members`"))
     return warnings
 
 
@@ -134,23 +120,9 @@ def _app_by_file(launch: Launch, files: Collection[str]) -> str:
     return f"{file}:{expression}" if expression else file
 
 
-def loss_of(model: str, version: int, files: Sequence[str], to_keep: Sequence[str]) -> Finding:
-    """That of the files which a running process has changed."""
-    loss = (
-        f"version {version} has changed {listed(files)}; that is discarded when its process ends, "
-        "as at a deploy or restart"
-    )
-    return _lacking_volume(loss, model, to_keep)
-
-
-def _lacking_volume(loss: str, model: str, to_keep: Sequence[str]) -> Finding:
-    remedy = Remedy(volumes=volumes_for(to_keep))
-    return Finding(Kind.CHANGED_FILES, "", f"{loss}: {how_to_keep(model, to_keep)}", remedy)
-
-
-async def _report(client: Base, model: str, *, is_exact: bool = False) -> SandboxReport:
+async def _report(client: Base, model: str) -> SandboxReport:
     try:
-        return await client.session.call(SANDBOX_REPORT, AskReport(model, is_exact), timeout_s=REPORT_S)
+        return await client.session.call(SANDBOX_REPORT, AskReport(model), timeout_s=REPORT_S)
     except IdunnoError as error:  # the command goes on
-        log.info("the refusals and changed files of %s are not known: %s", model, error)
+        log.info("the refusals of %s are not known: %s", model, error)
         return SandboxReport()

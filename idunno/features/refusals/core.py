@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import Final
 
 from msgspec.structs import replace
 
 from idunno.features.refusals.api import VersionReport
 from idunno.models.findings import Finding
-from idunno.models.hosted.changed_files import is_within
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.links import links_in
 
@@ -26,20 +25,10 @@ def merged(reports: Iterable[VersionReport]) -> list[VersionReport]:
         by_version[report.version] = VersionReport(
             report.version,
             _distinct(before.refusals + report.refusals),
-            _distinct(before.changed + report.changed),
-            _distinct(before.discarded + report.discarded),
-            _distinct(before.to_keep + report.to_keep),
             _distinct(before.findings + report.findings),
             _distinct(before.causes + report.causes),
         )
     return [by_version[version] for version in sorted(by_version)]
-
-
-def with_volume(report: VersionReport, volumes: Sequence[str]) -> VersionReport:
-    """Without the advice that these paths follow, and the losses that they have ended."""
-    lacking = [path for path in report.to_keep if not is_within(path, volumes)]
-    is_remedied = bool(report.to_keep) and not lacking
-    return replace(report, to_keep=lacking, discarded=[] if is_remedied else report.discarded)
 
 
 def with_connections(report: VersionReport, config: ModelConfig) -> VersionReport:

@@ -1,24 +1,18 @@
-"""Gathers what the sandboxes of a model have refused or discarded, from all nodes.
+"""Gathers what the sandboxes of a model have refused, from all nodes.
 
-File names may be any caller's data. So reports stay in memory, and go only to owners and admins.
+Their text may have any caller's data. So reports stay in memory, and go only to owners and admins.
 """
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Final
 
-from msgspec.structs import replace
-
-from idunno.base.errors import Unavailable
 from idunno.coordinator.links import why_closed
 from idunno.coordinator.state_machine.reading import owns
 from idunno.features.refusals.api import SANDBOX_REPORT, AskReport, SandboxReport, VersionReport
-from idunno.features.refusals.core import History, merged, with_connections, with_volume
+from idunno.features.refusals.core import History, merged, with_connections
 from idunno.models.findings import Finding, Kind
-from idunno.models.hosted.web import WEB
 from idunno.node.system.context import NodeContext
 from idunno.wire.calls import Call, Method, Role, left_s
 from idunno.worker.hosting.loads import ModelLoader
@@ -26,7 +20,6 @@ from idunno.worker.hosting.own_folder import Findings, OwnFolder
 
 OWN_REPORT: Final = Method("model.own-sandbox-report", AskReport, SandboxReport, Role.NODE)
 ASK_S: Final = 3.0
-CATCH_UP_S: Final = 1.5
 
 
 class RefusalService:
@@ -41,7 +34,7 @@ class RefusalService:
     def _on_discard(self, folder: OwnFolder, found: Findings) -> None:
         # The next process asks the app again, whose settings may have changed.
         lasting = found._replace(refusals=[one for one in found.refusals if one.kind != Kind.REJECTED_HOSTS])
-        self._history.add(folder.model, replace(_report_of(folder, lasting), changed=[], discarded=found.changed))
+        self._history.add(folder.model, _report_of(folder, lasting))
 
     def _on_causes(self, key: tuple[str, int], causes: Sequence[Finding]) -> None:
         model, version = key
@@ -49,14 +42,8 @@ class RefusalService:
             self._history.add(model, VersionReport(version, causes=list(causes)))
 
     async def _own_report(self, call: Call[AskReport]) -> SandboxReport:
-        folders, running = self._node.channels.folders.of(call.request.model), []
-        with suppress(TimeoutError, Unavailable):  # the last list of a container is a few seconds old
-            async with asyncio.timeout(CATCH_UP_S):
-                for folder in folders if call.request.is_exact else ():
-                    await folder.catch_up()
-        for folder in folders:
-            found = await folder.inspect()
-            running.append(_report_of(folder, found))
+        folders = self._node.channels.folders.of(call.request.model)
+        running = [_report_of(folder, await folder.inspect()) for folder in folders]
         return SandboxReport(merged(running + self._history.of(call.request.model)), has_causes=True)
 
     async def _gather(self, call: Call[AskReport]) -> SandboxReport:
@@ -71,17 +58,14 @@ class RefusalService:
         reports = [report for one in sent.values() for report in one.versions if report.version in kept]
         silent = [names[worker.node] for worker in serving.workers if worker.node in errors]
         config = machine.configs.of(model)
-        reports = [with_connections(with_volume(one, config.volumes), config) for one in merged(reports)]
-        if config.ephemeral:
-            reports = [replace(one, changed=[], discarded=[], to_keep=[]) for one in reports]
+        reports = [with_connections(one, config) for one in merged(reports)]
         closed = [why_closed(machine, model, target) for target in config.targets]
         closed += [why_closed(machine, caller.model, model) for caller in machine.configs.calling(model)]
         is_unused = bool(config.links) and not serving.needs.container
         has_causes = not errors
-        may_have_files = (serving.runtime == WEB or bool(config.volumes)) and not config.ephemeral
-        return SandboxReport(reports, sorted(silent), list(filter(None, closed)), is_unused, has_causes, may_have_files)
+        return SandboxReport(reports, sorted(silent), list(filter(None, closed)), is_unused, has_causes)
 
 
 def _report_of(folder: OwnFolder, found: Findings) -> VersionReport:
     sentences = [one.text for one in found.refusals]
-    return VersionReport(folder.version, sentences, found.changed, [], found.to_keep, found.refusals, found.causes)
+    return VersionReport(folder.version, sentences, found.refusals, found.causes)

@@ -8,8 +8,8 @@ import click
 
 from idunno.base.text import document_text
 from idunno.cli.common import render
-from idunno.cli.common.options import TEXT, Section, group, yes_to_losses
-from idunno.cli.common.running import ending_work, note, result, usage, work
+from idunno.cli.common.options import TEXT, Section, group, needless_yes
+from idunno.cli.common.running import note, result, usage, work
 from idunno.models.hosted.variables import BYTES_MAX, check_name
 
 
@@ -20,8 +20,8 @@ def secret() -> None:
 
 @secret.command("set", example="idunno secret set DATABASE_URL", context_settings={"allow_extra_args": True})
 @click.argument("name", type=TEXT)
-@yes_to_losses
-def set_secret(name: str, yes: bool) -> None:
+@needless_yes
+def set_secret(name: str) -> None:
     """Set the secret NAME, from a prompt or from standard input.
 
     A value of one line loses its line break; one of several, such as a PEM key, is kept exactly.
@@ -30,7 +30,7 @@ def set_secret(name: str, yes: bool) -> None:
     if "=" in name or click.get_current_context().args:
         raise usage("give only the name, and the value at the prompt or on standard input: others can see arguments")
     value = read_secret(f"value of {check_name(name)}", f"secret set {name}")
-    ending_work(lambda cluster: cluster.set_secret(name, value, told=note), yes=yes)
+    work(lambda cluster: cluster.set_secret(name, value, told=note))
     result({"name": name}, f"{name} is set")
 
 
@@ -66,10 +66,10 @@ def ls() -> None:
 @secret.command("rm", example="idunno secret rm DATABASE_URL")
 @click.argument("name", type=TEXT)
 @click.option("--force", is_flag=True, help="Also if a running version uses it. That fails until it is set again.")
-@yes_to_losses
-def rm(name: str, force: bool, yes: bool) -> None:
+@needless_yes
+def rm(name: str, force: bool) -> None:
     """Remove the secret NAME."""
-    ending_work(lambda cluster: cluster.remove_secret(name, force=force), yes=yes)
+    work(lambda cluster: cluster.remove_secret(name, force=force))
     result({"name": name}, f"{name} removed")
 
 

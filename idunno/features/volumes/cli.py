@@ -11,7 +11,7 @@ import click
 from idunno.base.text import escaped
 from idunno.cli.common import render
 from idunno.cli.common.options import LOCAL, MODEL, NODE, Count, Section, group
-from idunno.cli.common.running import confirm, ending_work, note, result, usage, work
+from idunno.cli.common.running import confirm, note, result, usage, work
 from idunno.features.volumes.core.words import FLAWS, age, in_words
 from idunno.models.hosted.sizes import exact_size
 
@@ -73,7 +73,7 @@ def put(name: str, folder: Path, yes: bool) -> None:
     """Replace all files of the volume of NAME with FOLDER, as `volume get` writes it. The app
     restarts, and its present files are kept as a copy."""
     ask = partial(confirm, f"replace all files of {name} with those in {folder}", yes=yes)
-    ending_work(lambda cluster: cluster.put_volume(name, folder, confirm=ask), yes=yes, offers_volume=False)
+    work(lambda cluster: cluster.put_volume(name, folder, confirm=ask))
     info = work(lambda cluster: cluster.volume(name))
     result(info, f"the volume of {name} has the files of {folder}")
     _show_undo(info)
@@ -86,7 +86,7 @@ def put(name: str, folder: Path, yes: bool) -> None:
 def move(name: str, node: str | None, yes: bool) -> None:
     """Move NAME with its volume to NODE, or to any other worker. No write is lost, and requests
     wait."""
-    info = ending_work(lambda cluster: cluster.move_volume(name, node, yes=yes), yes=yes)
+    info = work(lambda cluster: cluster.move_volume(name, node, yes=yes))
     result(info, f"the volume of {name} is on {info.node}")
 
 
@@ -116,9 +116,7 @@ def restore(name: str, copy: int | None, rollback: bool, yes: bool) -> None:
         note(f"{name} starts from {in_words(planned)}; whatever it wrote after that is lost")
         confirm(f"restore the volume of {name}", yes=yes)
         note("this waits up to 35 s, until a removed node can no longer run the app")
-    restored = ending_work(
-        lambda cluster: cluster.restore_volume(name, copy=planned.number, **options), yes=yes, offers_volume=False
-    )
+    restored = work(lambda cluster: cluster.restore_volume(name, copy=planned.number, **options))
     result(restored, f"the volume of {name} is restored from {in_words(restored)}")
     if is_held:
         _show_undo(work(lambda cluster: cluster.volume(name)), rollback=rollback)
@@ -140,7 +138,7 @@ def delete(name: str, copy: int | None, yes: bool) -> None:
     if not yes:
         note(f"`idunno volume get {name} FOLDER` saves its files")
     confirm(f"permanently delete the volume of {name}, with its copies", yes=yes)
-    ending_work(lambda cluster: cluster.delete_volume(name), yes=yes, offers_volume=False)
+    work(lambda cluster: cluster.delete_volume(name))
     result(info, f"the volume of {name} is deleted" + ("; the app restarts with a new one" if info.paths else ""))
 
 

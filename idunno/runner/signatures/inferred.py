@@ -6,27 +6,19 @@ model is refused if a bug in its code fails all of them (code_errors.py).
 
 from __future__ import annotations
 
-import inspect
 import io
-import os
-import sys
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 import numpy as np
 from msgspec.structs import replace
 
 from idunno.base.errors import ModelFailed
-from idunno.base.text import masked, some_of
 from idunno.inputs.tables.frames import Frame
 from idunno.inputs.tensors.feeds import Group
-from idunno.ipc.control import WORKING_FOLDER
 from idunno.models.batching import Mode, Reason
-from idunno.models.findings import Finding, Kind, Remedy, as_json
-from idunno.models.hosted.changed_files import has_sources, how_to_keep, path_to_keep, volumes_for
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds.interface import Setup
 from idunno.models.signature import IMAGE, JSON, Signature, TensorSpec, takes_frame, takes_raw
@@ -43,7 +35,6 @@ from idunno.runner.interface.tracebacks import print_traceback
 from idunno.runner.signatures.endpoints import with_endpoints
 from idunno.runner.signatures.example import example_of
 from idunno.runner.signatures.path_words import path_words
-from idunno.sandbox.volumes.layout import FILES, VOLUMES
 
 
 def infer_signature(kind: str, model: PredictorModel, setup: Setup) -> Signature:
@@ -66,7 +57,6 @@ def infer_signature(kind: str, model: PredictorModel, setup: Setup) -> Signature
     signature = with_endpoints(signature, predictor.handlers, setup.watchdog, may_probe=may_probe)
     if signature.is_engine:  # it batches requests itself, and a second one would need its own weights
         signature = replace(signature, processes=signature.processes or 1)
-    signature = _with_databases(signature, setup.folder)
     if setup.has_effects:
         return validate_labels(_with_effects(signature))
     trial = _Trial(model, setup)
@@ -80,31 +70,6 @@ def infer_signature(kind: str, model: PredictorModel, setup: Setup) -> Signature
     if may_try and takes_raw(signature) and predictor.try_empty:
         signature = replace(signature, answers_synthetic=trial.try_empty_row(signature))
     return validate_labels(signature)
-
-
-def _with_databases(signature: Signature, folder: Path) -> Signature:
-    """Warns of SQLite files, since code that writes into one expects the rows to last."""
-    files = folder.rglob("*") if folder.name == WORKING_FOLDER else ()
-    databases = [path for path in files if path.suffix in (".db", ".sqlite", ".sqlite3") and not _is_kept(path)]
-    names = sorted(path.name for path in databases)
-    if not names:
-        return signature
-    warning = f"each process has its own {some_of(names)}, and what it writes there is lost when it ends"
-    working, home, has_duckdb = str(Path.cwd()), str(folder.parent), "duckdb" in sys.modules
-    paths = [
-        path_to_keep(str(path), working, home, has_sources, is_duckdb=has_duckdb and path.suffix == ".db")
-        for path in databases
-    ]
-    remedy = Remedy(volumes=tuple(map(masked, volumes_for(paths))))
-    how = f"if the app writes there, {how_to_keep('NAME', paths)}"
-    finding = Finding(Kind.DATABASE, "", masked(f"{warning}: {how}"), remedy)
-    return replace(signature, warnings=(*signature.warnings, str(finding)), findings=as_json([finding]))
-
-
-def _is_kept(path: Path) -> bool:
-    """A large file of the project is a link too, but not into a volume."""
-    real = Path(inspect.unwrap(os.path.realpath)(path))  # the app's own `realpath` hides the volume
-    return any(folder.match(f"{VOLUMES}/*/{FILES}") for folder in real.parents)
 
 
 def _with_effects(signature: Signature) -> Signature:

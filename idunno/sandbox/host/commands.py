@@ -10,7 +10,6 @@ import os
 import signal
 import socket
 import termios
-import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager, suppress
 from typing import Final
@@ -22,7 +21,6 @@ from idunno.ipc.masking import Mask
 from idunno.sandbox.child.container_usage import Usage, UsageFile
 from idunno.sandbox.child.exec_messages import PACKET_BYTES_MAX, STARTED, Exit, Run
 from idunno.sandbox.child.reaper import END_OF_INPUT
-from idunno.sandbox.volumes.changes import Change
 
 COMMANDS_MAX: Final = 32
 TERMINATE_S: Final = 2.0
@@ -91,7 +89,6 @@ class Command:
     """One command. Its owner reads both outputs, and must `close` it. Raises OSError."""
 
     def __init__(self, run: Run, channel: socket.socket) -> None:
-        self.began_ns = time.time_ns()
         self.is_started = self.has_terminal = self._is_closed = False
         self.has_answered = asyncio.Event()  # it has started, or ended
         self.has_ended = asyncio.Event()
@@ -230,10 +227,6 @@ class ContainerCommands:
             stored_bytes=max(0, usage.stored_bytes - self._excused_bytes),
             cache_excess_bytes=usage.cache_excess_bytes - self._excused_cache_bytes,
         )
-
-    def changes_since(self, command: Command) -> list[Change]:
-        """A few of the files outside the volume that have changed while this command ran."""
-        return [one for one in self._usage.read_changes() if one.time_ns > command.began_ns]
 
     async def begin(self, run: Run) -> Command:
         """Raises IdunnoError if it has certainly not started."""

@@ -17,12 +17,11 @@ from idunno.client.connection.base import DEPLOY_S, Base, log, new_request
 from idunno.features.config import api
 from idunno.features.config.api import ConfigInfo
 from idunno.features.config.client import config_of
-from idunno.features.config.core import CONFIG, restarts
+from idunno.features.config.core import CONFIG
 from idunno.features.secrets.client.methods import wait_for_restarts
 from idunno.models.hosted.access import checked_ports
 from idunno.models.hosted.config import (
     ModelConfig,
-    changed,
     entries,
     normal_host,
     size_bytes,
@@ -155,17 +154,12 @@ class Configs(Base):
 async def change_config(client: Base, change: api.ChangeConfig, told: Callable[[str], None] | None) -> ConfigInfo:
     """Store the change, and wait for the processes. Raises as `set_config` does."""
     from idunno.features.config.client.sources import config_info
-    from idunno.features.discarded.client.endings import paths_to_add, report_takeover
+    from idunno.features.discarded.client.endings import report_takeover
     from idunno.features.stops.client import reporting_kills
 
     model = check_label("model", change.model)
     _check_types(change.given)
     before = await config_of(client, model)
-    if _ends_processes(before, change):
-        new_paths = [path for path in change.given.volumes if path not in before.volumes]
-        wanted = await paths_to_add(client, model, told or log.warning, new_paths)
-        given = msgspec.structs.replace(change.given, volumes=(*change.given.volumes, *wanted))
-        change = msgspec.structs.replace(change, given=given)
     deadline = client._deadline(DEPLOY_S)
     async with reporting_kills(client, model, told or log.warning, deadline):
         done = await client._change_routes(api.SET_CONFIG, change)
@@ -185,15 +179,6 @@ async def change_config(client: Base, change: api.ChangeConfig, told: Callable[[
             "because a node that restarts has only the new ones"
         )
     return info
-
-
-def _ends_processes(before: ModelConfig, change: api.ChangeConfig) -> bool:
-    """Only the cluster knows whether a secret has a new value."""
-    try:
-        after = changed(before, change.given, change.unset, has_domain=True)
-    except InvalidArgument:  # the cluster refuses it
-        return False
-    return not change.given.ephemeral and (bool(change.given.secrets) or restarts(before, after))
 
 
 def _check_types(given: ModelConfig) -> None:

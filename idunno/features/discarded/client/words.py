@@ -8,7 +8,6 @@ from idunno.base.text import some_of
 from idunno.features.discarded.api import DiscardedReport
 from idunno.features.volumes.api import DiscardedSet
 from idunno.models.hosted.changed_files import is_within, listed
-from idunno.models.hosted.volumes import DISCARDED_DAYS, DISCARDED_SMALL_BYTES
 
 
 def get_command(model: str) -> str:
@@ -30,23 +29,6 @@ def obstacles(report: DiscardedReport, new_paths: Sequence[str], advised: Sequen
         yield f"a new path of a volume does not take over its files, because {report.why_no_takeover}"
     elif own := [path for path in dict.fromkeys([*new_paths, *advised]) if is_within(path, report.own_paths)]:
         yield f"its volume has earlier files for {some_of(own)}, which are never overwritten"
-
-
-def rescue(model: str, report: DiscardedReport, leaving: str = "") -> Iterator[str]:
-    """What becomes of the files of running processes. `leaving`: their node, if that leaves."""
-    if leaving:
-        yield f"they are lost for good with {leaving}: before that, `idunno stop {model}` and {get_command(model)} save them"
-    if leaving or not report.running:
-        return
-    yield (
-        f"{some_of(report.running)} then keeps them for up to {DISCARDED_DAYS} days, and {get_command(model)} fetches "
-        f"them; if they are only temporary, `idunno config {model} --ephemeral` ends these warnings"
-    )
-    if report.short_of_disk:
-        yield (
-            f"warning: the disk of {some_of(report.short_of_disk)} is short, so a set of over "
-            f"{DISCARDED_SMALL_BYTES // 10**6} MB is not kept there"
-        )
 
 
 def set_lines(model: str, report: DiscardedReport) -> Iterator[str]:

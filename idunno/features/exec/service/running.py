@@ -15,7 +15,6 @@ from idunno.base.tasks import abandon, is_set_within
 from idunno.features.exec import api, core
 from idunno.features.exec.api import ExecRequest, ExecResult
 from idunno.ipc.last_lines import LastLines, MaskedOutput
-from idunno.models.hosted.changed_files import how_to_keep, listed
 from idunno.node.system.context import NodeContext
 from idunno.sandbox.child.exec_messages import Run
 from idunno.sandbox.containers.configuration import error_in
@@ -209,16 +208,10 @@ class RunningCommand:
         raise _unknown(why)
 
     def _warnings(self) -> list[str]:
-        model, warnings = self._request.model, []
-        if count := self._command.outcome.left_running:
-            processes = "1 process, which was" if count == 1 else f"{count} processes, which were"
-            warnings.append(f"the command left {processes} killed: run long work with `idunno exec --detach`")
-        changes = self._commands.changes_since(self._command)
-        if changes and not self._node.machine.configs.of(model).ephemeral:
-            remedy = how_to_keep(model, sorted({one.to_keep for one in changes}))
-            files = listed([one.path for one in changes])
-            warnings.append(f"{files} changed outside a volume, and will be lost with this container: {remedy}")
-        return warnings
+        if not (count := self._command.outcome.left_running):
+            return []
+        processes = "1 process, which was" if count == 1 else f"{count} processes, which were"
+        return [f"the command left {processes} killed: run long work with `idunno exec --detach`"]
 
 
 def _unknown(why: str) -> Unconfirmed:

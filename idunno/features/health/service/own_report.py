@@ -9,7 +9,6 @@ import msgspec
 
 from idunno.base.text import some_of
 from idunno.coordinator.api import Attention
-from idunno.features.discarded.service.databases import Databases
 from idunno.features.gpus.service.uses import with_unopened_gpus
 from idunno.features.health import core
 from idunno.features.health.service.doubts import Doubts
@@ -48,10 +47,9 @@ class OwnReport:
         proofs: Proofs,
         healer: Healer,
         gateway: GatewaySupervisor | None,
-        databases: Databases | None = None,
     ) -> None:
         self.name, self._platform, self._proofs, self._gateway = name, platform, proofs, gateway
-        self._node, self._driver, self._healer, self._databases = node, node.driver, healer, databases
+        self._node, self._driver, self._healer = node, node.driver, healer
         self._doubts = None if gateway is None else Doubts(node, gateway.stats.counts)
         self._failing: list[FailingVersion] = []
         self.address_problems: Callable[[], list[Attention]] = list
@@ -72,8 +70,6 @@ class OwnReport:
                 self._missed_polls += 1
             else:
                 self._failing, self._missed_polls = failing, 0
-        if self._databases is not None:
-            await self._databases.refresh()
         if self._doubts is not None:
             await self._doubts.update(self._failing, asyncio.get_running_loop().time())
 
@@ -90,7 +86,6 @@ class OwnReport:
             *(core.outdated_settings(*key, error, name) for key, error in self._healer.outdated()),
             *(core.unopened_gpus(*key, name) for key in sorted(with_unopened_gpus(self._node))),
             *self._lost_states(),
-            *map(core.unsaved_database, self._databases.models() if self._databases else ()),
             *self._certificate,
             *self.address_problems(),
             *self.link_problems(),

@@ -31,7 +31,6 @@ class Secrets(Base):
         from idunno.features.stops.client import reporting_kills
 
         checked_variables({name: value})
-        await _before_restarts(self, name, told or log.warning)
         await self._call(api.SET_SECRET, api.PutSecret(name, value, new_request()))
         await _warn_of_copies(self, name, f"--secret {name}", told or log.warning)
         ask = partial(self._call, api.RESTARTS, api.AskRestarts(name))
@@ -60,8 +59,6 @@ class Secrets(Base):
         >>> await cluster.remove_secret("API_TOKEN")
         """
         await _warn_of_copies(self, name, f"--unset secret.{name}", log.warning)
-        if force:
-            await _before_restarts(self, name, log.warning)
         await self._call(api.REMOVE_SECRET, api.DropSecret(check_name(name), new_request(), force))
 
 
@@ -79,14 +76,6 @@ async def wait_for_restarts(
         await asyncio.sleep(POLL_S)
         restarts = await ask()
     return restarts.failed[0] if restarts.failed else ""
-
-
-async def _before_restarts(client: Base, name: str, warn: Callable[[str], None]) -> None:
-    from idunno.features.discarded.client.endings import before_ending
-
-    for secret in (await client._call(api.SECRETS, Empty())).secrets:
-        for model in secret.models if secret.name == name else ():
-            await before_ending(client, model, warn)
 
 
 async def _warn_of_copies(client: Base, name: str, option: str, told: Callable[[str], None]) -> None:

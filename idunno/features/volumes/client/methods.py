@@ -101,7 +101,6 @@ class Volumes(Base):
             log.warning("warning: %s", warning)
         if confirm is not None:
             confirm()
-        await self._before_restart(model)
         deadline = self._deadline(TRANSFER_S)
         source, name = upload.source_of(top, entries), upload_name(model, request)
         await self.file_client.put(source, name, system=True, timeout_s=deadline.left_s("the upload"))
@@ -126,10 +125,8 @@ class Volumes(Base):
         from idunno.features.volumes.client.path_changes import warn_of_paths
 
         volume = await self.volume(model)
-        if to != volume.node:
-            if await warn_of_paths(self, model, to or ""):
-                self._confirm(f"change the paths of {model}", yes=yes)
-            await self._before_restart(model)
+        if to != volume.node and await warn_of_paths(self, model, to or ""):
+            self._confirm(f"change the paths of {model}", yes=yes)
         request = api.Move(model, volume.epoch, new_request(), to or "")
         async with reporting_kills(self, model, log.warning):
             return await self._call(api.MOVE_VOLUME, request, self._deadline(TRANSFER_S))
@@ -153,8 +150,6 @@ class Volumes(Base):
         from idunno.features.stops.client import reporting_kills
 
         request = api.Restore(model, new_request(), copy, dry_run, overwrite=overwrite, rollback=rollback)
-        if overwrite and not dry_run:
-            await self._before_restart(model)
         async with nullcontext() if dry_run else reporting_kills(self, model, log.warning):
             restored = await self._call(api.RESTORE_VOLUME, request, self._deadline(TRANSFER_S))
         await self._spread_news()
@@ -177,11 +172,4 @@ class Volumes(Base):
 
         >>> await cluster.delete_volume("notes")
         """
-        await self._before_restart(model)
         await self._change_routes(api.DELETE_VOLUME, api.Delete(model, new_request()))
-
-    async def _before_restart(self, model: str) -> None:
-        """The app may have files outside its volume too."""
-        from idunno.features.discarded.client.endings import before_ending
-
-        await before_ending(self, model, log.warning)
