@@ -156,6 +156,12 @@ def _undeploy(command: c.Undeploy, machine: MachineState) -> Iterator[RecordChan
     yield _change(machine, "model.undeploy", command.model)
 
 
+def _keep_files(command: volumes.KeepFiles, machine: MachineState) -> Iterator[RecordChange]:
+    yield _change(machine, "model.keep-files", command.model, f"written by version {command.version}")
+    if (rollout := machine.registry.rollout(command.model)) is not None:
+        yield _change(machine, "model.rollback", command.model, f"version {rollout.version} lacks the kept files")
+
+
 def _move_volume(command: volumes.MoveVolume, machine: MachineState) -> Iterator[RecordChange]:
     detail = _listed(f"to {machine.roster.name(command.node)}", command.reason)
     yield _change(machine, "model.move-volume", command.model, detail)
@@ -288,6 +294,7 @@ RULES: Final[dict[type[Any], Rule]] = {
         "version {c.version}, workers {c.workers_wanted} ({c.workers_min} to {c.workers_max}), batch size {c.batch_size}",
     ),
     SetConfig: _set_config,
+    volumes.KeepFiles: _keep_files,
     volumes.MoveVolume: _move_volume,
     volumes.RestoreVolume: _plain("model.restore-volume", "{c.model}", "from copy {c.copy}"),
     volumes.ReplaceFiles: _replace_files,

@@ -23,12 +23,16 @@ from idunno.coordinator.state_machine.schema.records import (
     Configured,
     ModelRecord,
     deployer_of,
-    own_counts,
 )
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.secrets import SecretRecord, holder_of, name_holder
-from idunno.coordinator.state_machine.volume_changes import check_first_path, confine_to_holder, set_takeover
+from idunno.coordinator.state_machine.volume_changes import (
+    check_first_path,
+    confine_to_holder,
+    set_takeover,
+    with_volume,
+)
 from idunno.models.hosted.access import NO_ACCESS, Access
 from idunno.models.hosted.config import (
     LASTING_SINCE,
@@ -208,9 +212,8 @@ def configure_versions(machine: MachineState, model: str) -> None:
     config = machine.configs.of(model)
     for record in machine.registry.versions(model):
         overruled_by = record.configured.overruled_by if config.for_code else ""
-        has_varied = bool(config.for_code or config.volumes) or record.configured.has_varied
-        if config.volumes and own_counts(record).ask_for_several:
-            record = replace(record, workers_wanted=0, workers_min=0, workers_max=0)
+        record = with_volume(record, machine.has_volume(model))
+        has_varied = bool(config.for_code) or record.configured.has_varied
         may_sleep = not flag_against_sleep(record.needs.gpus, record.workers_min)
         configured = Configured(
             bool(config),
@@ -218,7 +221,7 @@ def configure_versions(machine: MachineState, model: str) -> None:
             config.counts,
             overruled_by,
             has_varied,
-            bool(config.volumes),
+            record.configured.has_volume,
             allows_images=config.allow_images,
             sleep_after=config.sleep_after if may_sleep else 0,
             is_stopped=record.configured.is_stopped,

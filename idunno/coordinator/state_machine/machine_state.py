@@ -16,9 +16,10 @@ from idunno.coordinator.state_machine.schema.names import (
     description_name,
     is_of_volume,
     job_of,
+    model_directory,
     model_of,
 )
-from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, Block, ModelRecord, VersionRecord
+from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, Block, ModelRecord, VersionRecord, counts_of
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.retention_commands import checked_retention
 from idunno.coordinator.state_machine.schema.team_commands import MODEL, USER
@@ -34,6 +35,8 @@ from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.coordinator.state_machine.state.secrets import SecretTable
 from idunno.coordinator.state_machine.state.shares import PREFIXES_SINCE, Shares
 from idunno.models.hosted.config import NO_CONFIG
+from idunno.models.hosted.replication import SINGLE
+from idunno.models.hosted.volumes import KEEPS_SINCE, is_stateful
 from idunno.models.signature import SIGNATURES
 from idunno.wire.calls import Actor
 
@@ -144,10 +147,28 @@ class MachineState:
             return []
         return [serving] if pending is None or pending.state == "failed" else [pending, serving]
 
+    def is_needed(self, model: str, version: int) -> bool:
+        """Whether an unfinished job or an application needs that version."""
+        return self.ledger.needs(model, version) or self.applications.pins(model, version)
+
+    def has_volume(self, model: str) -> bool:
+        """Whether the name's processes use a volume, for declared paths or kept files."""
+        config, volume = self.configs.of(model), self.volumes.find(model)
+        return bool(config.volumes) or (volume is not None and volume.keeps and not config.ephemeral)
+
+    def may_keep(self, record: ModelRecord) -> bool:
+        """Whether the files that the version writes are kept. Only its worker can tell an engine,
+        and a `model.py` that asks for several processes, which keep none either."""
+        if self.roster.machine_version < KEEPS_SINCE or self.configs.of(record.model).ephemeral:
+            return False
+        # A declared path gives one process to a version of any replication.
+        replication = SINGLE if record.configured.has_volume else record.replication
+        return is_stateful(record.runtime, replication, counts_of(record))
+
     def holder_of(self, model: str) -> NodeId | None:
         """The only node that may run the model, because of its volume; None: any may."""
         volume = self.volumes.find(model)
-        return volume.holder if volume is not None and self.configs.of(model).volumes else None
+        return volume.holder if volume is not None and self.has_volume(model) else None
 
     def stored_size(self, name: str) -> int:
         """0 if the file is gone."""
@@ -197,6 +218,23 @@ class MachineState:
         self.configs.put(ConfigRecord(model, NO_CONFIG))
         self.shares.forget(MODEL, model)
         self.emit(e.ModelChanged(model))
+
+    def update_references(self, model: str, old: list[ModelRecord]) -> None:
+        """Reference the blocks of versions that are not in `old`. Release those of dropped
+        versions, and remove the files that were uploaded only for them."""
+        now = self.registry.versions(model)
+        for record in now:
+            if all(one.version != record.version for one in old):
+                self.references.add_version(record)
+        gone = [record for record in old if all(one.version != record.version for one in now)]
+        for record in gone:
+            self.references.remove_version(record)
+            self.secrets.forget_version(record)
+        kept = {file.name for record in now for file in record.files}
+        for file in (file for record in gone for file in record.files):
+            if file.name.startswith(model_directory(model)) and file.name not in kept:
+                self.remove_files([file.name])
+                kept.add(file.name)
 
     def remove_files(self, names: list[str]) -> None:
         for name, versions in self.namespace.remove(names):

@@ -1,7 +1,6 @@
 # Command handlers for models and applications. The rules of machine.py apply.
 from __future__ import annotations
 
-from functools import partial
 from typing import Final
 
 import msgspec
@@ -18,7 +17,7 @@ from idunno.coordinator.state_machine.permissions import present_actor
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, check_application, variants
-from idunno.coordinator.state_machine.schema.names import model_directory, tracking_name
+from idunno.coordinator.state_machine.schema.names import tracking_name
 from idunno.coordinator.state_machine.schema.records import (
     NEVER_SERVED,
     NOT_CONFIGURED,
@@ -40,10 +39,6 @@ from idunno.models.hosted.config import CONFIG_SINCE
 from idunno.models.hosted.replication import WorkerCounts, check_may_sleep
 from idunno.models.hosted.volumes import check_one_process
 from idunno.wire.calls import Actor, Role
-
-
-def _needs(machine: MachineState, model: str, version: int) -> bool:
-    return machine.ledger.needs(model, version) or machine.applications.pins(model, version)
 
 
 def _deploy(machine: MachineState, command: c.Deploy, caller: Caller) -> msgspec.Struct:
@@ -76,11 +71,11 @@ def _deploy(machine: MachineState, command: c.Deploy, caller: Caller) -> msgspec
         machine.namespace,
         machine.now_ms,
         machine.roster.machine_version,
-        partial(_needs, machine),
+        machine.is_needed,
     )
     if done.changed:
         machine.emit(e.ModelChanged(command.model))
-        _update_references(machine, command.model, old)
+        machine.update_references(command.model, old)
         if command.sealed_env:
             file_name = env_file_name(command.model, done.version)
             machine.secrets.put(SecretRecord(caller.actor.name, file_name, command.sealed_env, machine.now_ms))
@@ -94,7 +89,7 @@ def _deploy(machine: MachineState, command: c.Deploy, caller: Caller) -> msgspec
                 machine.emit(e.ApplicationChanged(name))
         if old and machine.roster.machine_version >= CONFIG_SINCE:
             hand_over.keep_addresses(machine, old[0])
-        if claimed_by or machine.configs.of(command.model):
+        if claimed_by or machine.configs.of(command.model) or machine.has_volume(command.model):
             machine.configs.put(replace(machine.configs.record(command.model), claimed_by=""))
             configure_versions(machine, command.model)
         if command.reserve is not None:
@@ -147,12 +142,10 @@ def _rollback(machine: MachineState, command: c.Rollback, caller: Caller) -> msg
         check_no_jobs(machine, command.model)
         check_no_replacement(machine.volumes.find(command.model))
         check_version_may_sleep(machine, command.model, command.to or machine.registry.rollback_target(command.model))
-    done = machine.registry.rollback(
-        command, caller.request, machine.roster.name, machine.now_ms, partial(_needs, machine)
-    )
+    done = machine.registry.rollback(command, caller.request, machine.roster.name, machine.now_ms, machine.is_needed)
     if done.changed:
         machine.emit(e.ModelChanged(command.model))
-        _update_references(machine, command.model, old)
+        machine.update_references(command.model, old)
         confine_to_holder(machine, command.model)
     return done
 
@@ -189,7 +182,7 @@ def _undeploy(machine: MachineState, command: c.Undeploy, caller: Caller) -> Don
         machine.forget_name(command.model)
         if machine.roster.is_ci(caller.actor.name) and caller.actor.name != owner:
             claim(machine, command.model, owner, *co_owners)  # or CI's next deploy would make it the owner
-        _update_references(machine, command.model, old)
+        machine.update_references(command.model, old)
         if old and machine.roster.machine_version >= 7:
             close_links(machine, old[0])
             for name in machine.applications.model_undeployed(command.model, old[0].owner):
@@ -224,24 +217,6 @@ def _load_or_unload(machine: MachineState, command: c.SetLoaded, user: str) -> D
     done = machine.registry.set_loaded(command, user, machine.roster.name, machine.now_ms)
     confine_to_holder(machine, command.model)
     return done
-
-
-def _update_references(machine: MachineState, model: str, old: list[ModelRecord]) -> None:
-    """Reference the blocks of versions that are not in `old`. Release those of dropped versions,
-    and remove the files that were uploaded only for them."""
-    now = machine.registry.versions(model)
-    for record in now:
-        if all(one.version != record.version for one in old):
-            machine.references.add_version(record)
-    gone = [record for record in old if all(one.version != record.version for one in now)]
-    for record in gone:
-        machine.references.remove_version(record)
-        machine.secrets.forget_version(record)
-    kept = {file.name for record in now for file in record.files}
-    for file in (file for record in gone for file in record.files):
-        if file.name.startswith(model_directory(model)) and file.name not in kept:
-            machine.remove_files([file.name])
-            kept.add(file.name)
 
 
 def _assign(machine: MachineState, command: c.Assign, caller: Caller) -> Done:
@@ -324,10 +299,10 @@ def _judge_rollout(machine: MachineState, command: c.JudgeRollout, caller: Calle
     old = machine.registry.versions(command.model)
     if command.promote:
         _check_rollout_fits(machine, command.model)
-    machine.registry.judge(command, machine.now_ms, partial(_needs, machine))
+    machine.registry.judge(command, machine.now_ms, machine.is_needed)
     if command.report:
         machine.emit(e.ModelChanged(command.model))
-        _update_references(machine, command.model, old)
+        machine.update_references(command.model, old)
     return Done()
 
 
@@ -336,7 +311,7 @@ def _set_reference(machine: MachineState, command: c.SetReference, caller: Calle
 
 
 def _configure(machine: MachineState, command: c.Configure, caller: Caller) -> Done:
-    if machine.configs.of(command.model).volumes:
+    if machine.has_volume(command.model):
         check_one_process(command.model, WorkerCounts(command.workers_wanted, command.workers_min, command.workers_max))
     check_sleep_allows(machine, command.model, 0, command.workers_min, "this change")
 

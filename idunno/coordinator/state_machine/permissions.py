@@ -407,6 +407,7 @@ RULES: Final[dict[type[Any], tuple[Role, Check | None]]] = {
     c.JudgeRollout: (Role.NODE, None),
     c.SetReference: (Role.USER, _check_model),
     SetConfig: (Role.USER, _check_model),
+    volumes.KeepFiles: (Role.NODE, None),
     volumes.OpenVolume: (Role.NODE, None),
     volumes.RecordCopy: (Role.NODE, None),
     volumes.ReportVolume: (Role.NODE, None),

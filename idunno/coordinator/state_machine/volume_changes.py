@@ -1,6 +1,6 @@
 """The handlers for volumes (decision 94). The rules of machine.py apply.
 
-Rule 1: While a name has paths, only the holder of its volume is a worker of any of its versions.
+Rule 1: While a name has paths or kept files, only its holder is a worker of any of its versions.
 Rule 2: An open volume gets another holder only by a release or a restore.
 Rule 3: Only the serving version is in use, and one that is about to replace it.
 """
@@ -20,11 +20,12 @@ from idunno.coordinator.state_machine.schema import volumes as v
 from idunno.coordinator.state_machine.schema.commands import Deploy
 from idunno.coordinator.state_machine.schema.configs import Takeover
 from idunno.coordinator.state_machine.schema.names import volume_directory
+from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord, WorkerRecord, own_counts
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.volumes import VolumeCopy, VolumeRecord
 from idunno.coordinator.state_machine.state.registry import ERROR_MAX
 from idunno.models.hosted.replication import WorkerCounts
-from idunno.models.hosted.volumes import HISTORY_SINCE, check_one_process
+from idunno.models.hosted.volumes import HISTORY_SINCE, check_one_process, stateless_refusal
 
 NAMES_SLICE: Final = 1_000
 
@@ -45,7 +46,7 @@ def check_first_path(machine: MachineState, model: str) -> None:
 
 def check_next_version(machine: MachineState, command: Deploy) -> None:
     """Raises Conflict."""
-    if machine.configs.of(command.model).volumes:
+    if machine.has_volume(command.model):
         counts = WorkerCounts(command.workers_wanted, command.workers_min, command.workers_max)
         check_one_process(command.model, counts, is_trial=command.trial is not None, is_strict=command.strict)
         check_no_jobs(machine, command.model)
@@ -65,9 +66,23 @@ def check_no_jobs(machine: MachineState, model: str) -> None:
 # -- placement -------------------------------------------------------------------------------------
 
 
+def with_volume(record: ModelRecord, has_volume: bool) -> ModelRecord:
+    """The version, as one of a name that has a volume, or none."""
+    if has_volume and own_counts(record).ask_for_several:
+        record = replace(record, workers_wanted=0, workers_min=0, workers_max=0)
+    has_varied = has_volume or record.configured.has_varied
+    configured = replace(record.configured, has_volume=has_volume, has_varied=has_varied)
+    return record if configured == record.configured else replace(record, configured=configured)
+
+
+def _mark_versions(machine: MachineState, model: str) -> None:
+    for record in machine.registry.versions(model):
+        machine.registry.update(with_volume(record, machine.has_volume(model)))
+
+
 def confine_to_holder(machine: MachineState, model: str) -> None:
     """Keep rule 1. A volume without a holder gets the worker that the scheduler has chosen."""
-    if not machine.configs.of(model).volumes:
+    if not machine.has_volume(model):
         return
     if machine.holder_of(model) is None and (node := _first_worker(machine, model)) is not None:
         volume = machine.volumes.find(model) or VolumeRecord(model, machine.volumes.new_id(machine.now_ms))
@@ -94,7 +109,7 @@ def _first_worker(machine: MachineState, model: str) -> NodeId | None:
 
 
 def _unassign_others(machine: MachineState, model: str) -> None:
-    if not machine.configs.of(model).volumes:
+    if not machine.has_volume(model):
         return
     holder, why = machine.holder_of(model), "it does not hold the volume"
     for version in machine.registry.versions(model):
@@ -105,7 +120,8 @@ def _unassign_others(machine: MachineState, model: str) -> None:
 
 def _next_epoch(machine: MachineState, volume: VolumeRecord, node: NodeId | None, source: int) -> VolumeRecord:
     name = machine.roster.name(node) if node else ""
-    return VolumeRecord(volume.model, volume.id, volume.epoch + 1, node, name, source=source, copies=volume.copies)
+    new = VolumeRecord(volume.model, volume.id, volume.epoch + 1, node, name, source=source, copies=volume.copies)
+    return replace(new, keeps=volume.keeps, home=volume.home)
 
 
 def _change_holder(machine: MachineState, volume: VolumeRecord, node: NodeId | None, source: int) -> Done:
@@ -132,6 +148,92 @@ def store(machine: MachineState, volume: VolumeRecord) -> Done:
     done = Done(changed=volume != machine.volumes.find(volume.model))
     machine.volumes.put(volume)
     return machine.emit_if(done, e.ModelChanged(volume.model))
+
+
+# -- the first kept file (decision 124) ------------------------------------------------------------
+
+
+def _keep_files(machine: MachineState, command: v.KeepFiles, caller: Caller) -> Done:
+    model, node = command.model, machine.roster.node(NodeId(caller.actor.name)).node
+    volume = machine.volumes.find(model)
+    if volume is not None and volume.keeps and (volume.holder, volume.takeover) == (node, command.process):
+        return Done(changed=False)
+    _check_volume_is_free(machine, model, node)
+    _check_writer(machine, model, command.version)
+    _check_only_serving_is_needed(machine, model)
+
+    _end_rollout(machine, model, command.version)
+    _restart_deploy(machine, model, node)
+    volume = volume or VolumeRecord(model, machine.volumes.new_id(machine.now_ms))
+    if volume.holder != node:
+        volume = _next_epoch(machine, volume, node, volume.source)
+    machine.volumes.put(replace(volume, keeps=True, takeover=command.process, home=command.home))
+    _mark_versions(machine, model)
+    _unassign_others(machine, model)
+    machine.emit(e.ModelChanged(model))
+    return Done()
+
+
+def _check_volume_is_free(machine: MachineState, model: str, node: NodeId) -> None:
+    """Raises Conflict."""
+    volume = machine.volumes.find(model)
+    if machine.has_volume(model):
+        raise Conflict(f"{model} has the files of another process in its volume: see `idunno volume show {model}`")
+    if volume is not None and volume.is_written and volume.holder != node:
+        raise Conflict(
+            f"{model} has an unused volume on {volume.holder_name}: bring it here with `idunno volume move {model} "
+            f"{machine.roster.name(node)}`, or give up its files with `idunno volume delete {model}`"
+        )
+    check_no_replacement(volume)
+
+
+def _check_writer(machine: MachineState, model: str, version: int) -> None:
+    """Raises Conflict."""
+    writer, pending = machine.registry.version(model, version), machine.registry.pending(model)
+    if writer is None:
+        raise Conflict(f"version {version} of {model[:80]} was removed: see `idunno models`")
+    if writer.before == NEVER_SERVED or (writer is pending and writer.state != "failed"):
+        raise Conflict(f"version {version} of {model} has not taken over: see `idunno models {model}`")
+    if machine.configs.of(model).ephemeral:
+        raise Conflict(f"{model} is ephemeral: `idunno config {model} --unset ephemeral` keeps its files")
+    for record in (writer, machine.registry.get(model)):
+        if not machine.may_keep(record):
+            raise Conflict(
+                f"version {record.version} of {model} counts as stateless: only a web app or a model.py "
+                "that is deployed without replicas keeps its files"
+            )
+
+
+def _check_only_serving_is_needed(machine: MachineState, model: str) -> None:
+    """Rule 3. Raises Conflict."""
+    serving, refusal = machine.registry.get(model), f"with kept files, {model} can run only one version"
+    if machine.applications.versions(model):
+        raise Conflict(f"{refusal}, but an application pins one: name it there without a version (`idunno app ls`)")
+    has_successor = len(machine.volume_versions(model)) > 1
+    for record in machine.registry.versions(model):
+        if machine.ledger.needs(model, record.version) and (record is not serving or has_successor):
+            raise Conflict(f"{refusal}: wait for the jobs of version {record.version} (`idunno jobs`)")
+
+
+def _end_rollout(machine: MachineState, model: str, writer: int) -> None:
+    if machine.registry.rollout(model) is not None:
+        old = machine.registry.versions(model)
+        machine.registry.end_rollout_for_files(model, writer, machine.now_ms, machine.is_needed)
+        machine.update_references(model, old)
+
+
+def _restart_deploy(machine: MachineState, model: str, holder: NodeId) -> None:
+    """What a pending version has loaded lacks the files, so it must not take over with that."""
+    pending = machine.registry.pending(model)
+    if pending is None or pending.state == "failed":
+        return
+    if machine.may_keep(pending):
+        stays = any(worker.node == holder for worker in pending.workers)
+        pending = replace(pending, workers=(WorkerRecord(holder, "assigned", machine.now_ms),) if stays else ())
+    else:
+        failure = f"{machine.roster.name(holder)}: {stateless_refusal(model)}"
+        pending = replace(pending, workers=(), failures=(failure,), failure_is_final=True)
+    machine.registry.put(pending, machine.roster.name)
 
 
 # -- the holder's reports --------------------------------------------------------------------------
@@ -293,6 +395,7 @@ def _delete_copy(machine: MachineState, command: v.DeleteCopy, caller: Caller) -
 def _delete(machine: MachineState, command: v.DeleteVolume, caller: Caller) -> Done:
     def delete() -> Done:
         remove_volume(machine, machine.volumes.get(command.model))
+        _mark_versions(machine, command.model)
         _start_again(machine, command.model)
         return Done()
 
@@ -309,6 +412,7 @@ def remove_volume(machine: MachineState, volume: VolumeRecord) -> None:
 
 
 HANDLERS: Final[Handlers] = {
+    v.KeepFiles: _keep_files,
     v.OpenVolume: _open,
     v.ReportVolume: _report,
     v.RecordCopy: _record_copy,

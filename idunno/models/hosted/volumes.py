@@ -9,12 +9,15 @@ from pathlib import PurePosixPath
 from typing import Final
 
 from idunno.base.errors import Conflict, InvalidArgument
-from idunno.models.hosted.replication import WorkerCounts
+from idunno.models.hosted.replication import WorkerCounts, is_one_process
+from idunno.models.hosted.web import WEB
 
 HISTORY_SINCE: Final = 10
 """The one that brought more copies, their marks, and restores on a living holder."""
 TAKEOVER_SINCE: Final = 11
 """The one from which a new path takes over the files of a process."""
+KEEPS_SINCE: Final = 12
+"""The one from which a name gets a volume for the files that its app writes (decision 124)."""
 DISCARDED_DAYS: Final = 14
 """How long a node keeps the files that an ended process has written outside a volume."""
 DISCARDED_SMALL_BYTES: Final = 100 * 10**6
@@ -36,6 +39,7 @@ LEASE_S: Final = 30.0
 CACHE_SIZE_DEFAULT: Final = 200 * 10**9
 """The weights of a model with 70 billion parameters have 140 GB."""
 CACHE_SIZE_MAX: Final = 10**14
+_MODEL_PY: Final = "python"
 _KERNEL_FOLDERS: Final = ("/proc/", "/sys/", "/dev/")
 
 
@@ -105,6 +109,25 @@ def check_caches(paths: Sequence[str], size: int, volumes: Sequence[str]) -> Non
                 raise InvalidArgument(f"the cache directory {path} overlaps the {what} {other}: keep only one of them")
     if size and not SIZE_MIN <= size <= CACHE_SIZE_MAX:
         raise InvalidArgument(f"{size:,} bytes are no size of a cache: write one from 1MB to 100TB")
+
+
+def is_stateful(runtime: str, replication: str, counts: WorkerCounts) -> bool:
+    """Whether such a version is a web app or a `model.py` that is not declared stateless."""
+    if runtime == WEB:
+        return is_one_process(replication, counts)
+    return runtime == _MODEL_PY and not counts.ask_for_several
+
+
+def ways_out(model: str) -> str:
+    """How a name with kept files gets rid of its volume."""
+    return (
+        f"if the files need not last, run `idunno config {model} --ephemeral`; "
+        f"if it writes none any more, `idunno volume delete {model}` deletes them"
+    )
+
+
+def stateless_refusal(model: str) -> str:
+    return f"{model} keeps the files that it has written, but this version would run without them: {ways_out(model)}"
 
 
 def check_one_process(model: str, counts: WorkerCounts, *, is_trial: bool = False, is_strict: bool = False) -> None:

@@ -19,6 +19,7 @@ from idunno.coordinator.state_machine.schema.configs import SetConfig
 from idunno.coordinator.state_machine.schema.domains import SetDomain, SetOrders, TryDomain
 from idunno.coordinator.state_machine.schema.names import check_request
 from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret, SetTarget
+from idunno.coordinator.state_machine.schema.volumes import KeepFiles
 from idunno.models.hosted import variables
 from idunno.models.hosted.access import checked_ports
 from idunno.models.hosted.needs import StatedNeeds, checked_labels
@@ -41,6 +42,7 @@ REFERENCE_BYTES_MAX: Final = 256 * 1024
 SEALED_BYTES_MAX: Final = variables.BYTES_MAX + 2 * 1024
 CONFIG_BYTES_MAX: Final = 384 * 1024
 CONFIG_KEYS_MAX: Final = 500
+FOLDER_BYTES_MAX: Final = 255
 KEY_BYTES_MAX: Final = 64  # a SHA-256 has 32 bytes
 
 
@@ -175,6 +177,12 @@ def _resources(command: c.UpdateNode) -> None:
     _check_size("the list of a node's devices", len(msgspec.json.encode(command.resources.devices)), DEVICES_BYTES_MAX)
 
 
+def _keep_files(command: KeepFiles) -> None:
+    for name in (command.process, command.home or command.process):
+        if name in ("", ".", "..") or "/" in name or len(name.encode()) > FOLDER_BYTES_MAX:
+            raise InvalidArgument(f"{name[:80]!r} is no name of a process's folder: give it without its path")
+
+
 def _newcomer(command: c.AddNode | c.AddUser | c.AddKey) -> None:
     record = command.node if isinstance(command, c.AddNode) else command.user
     if len(record.key) > KEY_BYTES_MAX or len(record.certificate) > CERTIFICATE_BYTES_MAX:
@@ -209,6 +217,7 @@ _CHECKS: Final[dict[type[Any], Callable[[Any], None]]] = {
     team_commands.Share: _ownership,
     team_commands.RecordChange: _change,
     SetConfig: _config,
+    KeepFiles: _keep_files,
     TryDomain: _domain,
     SetDomain: _domain,
     SetOrders: _orders,

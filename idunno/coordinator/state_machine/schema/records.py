@@ -383,7 +383,7 @@ class PastDeploy(Record, frozen=True):
     version: int
     fingerprint: str  # the client's hash of what it deployed
     followed: str = ""  # what chose it: a registry's alias, or a cluster file
-    rejected: str = ""  # "" | rollback | rule | replay
+    rejected: str = ""  # "" | rollback | rule | replay | files
 
 
 class Output(Record, frozen=True):

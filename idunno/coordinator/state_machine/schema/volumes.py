@@ -64,6 +64,15 @@ class VolumeRecord(Record, frozen=True):
     is_missing: bool = False
     replacement: Replacement | None = None  # the last one of this epoch; from version 10 on
     takeover: str = ""  # the set on the holder that fills new paths in this epoch; from version 11 on
+    # These outlast epochs; from version 12 on.
+    keeps: bool = False  # the name uses it without any declared path, unless it is ephemeral
+    home: str = ""  # the name of the sandbox folder that all its processes get; "": the usual one
+
+    @property
+    def is_written(self) -> bool:
+        """Whether its holder may have files that no copy has. The first kept files are older than
+        the volume's folder."""
+        return self.is_open or (self.keeps and bool(self.takeover))
 
     @property
     def open_replacement(self) -> Replacement | None:
@@ -163,12 +172,21 @@ class DeleteCopy(Record, frozen=True, tag="delete-copy"):
     copy: int
 
 
+class KeepFiles(Record, frozen=True, tag="keep-files"):
+    """A process of the proposing node has written data, so the name gets a volume there."""
+
+    model: str
+    version: int  # of the process
+    process: str  # the name of its folder or set
+    home: str  # as in VolumeRecord
+
+
 _OfVersion9 = (
     OpenVolume | RecordCopy | ReportVolume | MoveVolume | AnswerMove | ReleaseVolume | RestoreVolume | DeleteVolume
 )
 _OfVersion10 = ReplaceFiles | EndReplacement | DeleteCopy
-VolumeCommand = _OfVersion9 | _OfVersion10
-SINCE: Final = dict.fromkeys(get_args(_OfVersion9), 9) | dict.fromkeys(get_args(_OfVersion10), 10)
+VolumeCommand = _OfVersion9 | _OfVersion10 | KeepFiles
+SINCE: Final = {**dict.fromkeys(get_args(_OfVersion9), 9), **dict.fromkeys(get_args(_OfVersion10), 10), KeepFiles: 12}
 
 
 class VolumeTable:

@@ -402,6 +402,14 @@ class Registry:
             raise Conflict(f"version {command.version} of {model} has stopped serving since it was judged")
         entry.decision = Decision(command.version, command.promote, now_ms, command.report)
 
+    def end_rollout_for_files(self, model: str, writer: int, now_ms: int, is_needed: IsNeeded) -> None:
+        """Roll the canary or shadow back, since the files of version `writer` leave room for only
+        one process."""
+        entry, version = self._models[model], self._rollout(model).version
+        entry.reject(version, "files")
+        entry.abandon(is_needed)
+        entry.decision = Decision(version, False, now_ms, b"", writer)
+
     def earlier_result(self, model: str, request: str) -> ModelResult | None:
         """The result of an earlier deploy or rollback with the same request id."""
         entry = self._models.get(model)

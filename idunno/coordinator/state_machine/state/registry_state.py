@@ -46,12 +46,13 @@ class Rollout(Record, frozen=True):
 
 
 class Decision(Record, frozen=True):
-    """What a rule has done with a rollout."""
+    """What a rule has done with a rollout, or that kept files have ended it."""
 
     version: int
     promoted: bool
     at_ms: int
     report: bytes  # scheduler/api/canary.py
+    writer: int = 0  # the version that has written those files; it has no report then. From version 12 on
 
 
 class ModelState(Record, frozen=True):

@@ -71,6 +71,7 @@ COMMANDS: list[c.Command] = [
     c.JudgeRollout("digits", 2, 0, b"evidence", b"report"),
     c.SetReference("digits", 1, b"profile"),
     SetConfig("digits", ModelConfig(workers=2)),
+    v.KeepFiles("digits", 1, "process", ""),
     v.OpenVolume("digits", 1, 1),
     v.RecordCopy("digits", 1, 1, v.VolumeCopy(1, 0, 10, ("index",))),
     v.ReportVolume("digits", 1, 1, is_full=True),
