@@ -5,7 +5,6 @@
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Iterable
 from typing import Final
 
@@ -23,18 +22,20 @@ _GAINS_OF_DIFFERENCES: Final = {
     Gain.VOLUME_PATH: r"the volume .*: only a container can keep a path outside the project$",
 }
 _VARIABLE: Final = re.compile(r"the variable (\S+) is not set|Flask's reloader .* --env (WERKZEUG_RUN_MAIN)=true$")
-_VOLUMES: Final = re.compile(r"`idunno config NAME((?: --volume (?:'[^']*'|[^\s'\"\\`]+))+)` keeps what it writes")
+_LOST_FILES: Final = re.compile(
+    r"each process has its own "
+    r"|.*?: the volume .* is not mounted, and what the app writes ends with its process($|: (?!only a container))"
+)
+"""These are no longer true, since an app keeps what it writes."""
 
 
 def stored_findings(lines: Iterable[str], known: Iterable[Finding]) -> list[Finding]:
-    """One for each difference or warning of a version. `known`: those that it has as data."""
+    """A version's differences or warnings that still hold. `known`: those that it has as data."""
     by_sentence = {str(one): one for one in known}
-    return [by_sentence.get(line) or _stored(line) for line in lines]
+    return [by_sentence.get(line) or _stored(line) for line in lines if not _LOST_FILES.match(line)]
 
 
 def _stored(line: str) -> Finding:
-    if line.startswith("each process has its own "):
-        return Finding(Kind.DATABASE, "", line, Remedy(volumes=_volumes_in(line)))
     file, _, text = line.partition(": ")
     if not (file and text):
         return Finding.plain(line)
@@ -42,14 +43,8 @@ def _stored(line: str) -> Finding:
     if variable := _VARIABLE.match(text):
         return Finding(Kind.VARIABLE, file, text, Remedy(container=gain), variable[1] or variable[2])
     if text.startswith("the volume "):
-        return Finding(Kind.VOLUME, file, text, Remedy(container=gain, volumes=_volumes_in(text)))
+        return Finding(Kind.VOLUME, file, text, Remedy(container=gain))
     if text.startswith("HEALTHCHECK is not run"):
         return Finding(Kind.SETTING, file, text, Remedy(health_path=True))
     kind = Kind.ENV_FILE if text.endswith(": add `--env-file`") else Kind.OTHER
     return Finding(kind, file, text, Remedy(container=gain))
-
-
-def _volumes_in(text: str) -> tuple[str, ...]:
-    command = _VOLUMES.search(text)
-    paths = shlex.split(command[1])[1::2] if command else []
-    return tuple(path for path in paths if path != "PATH")

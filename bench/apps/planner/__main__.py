@@ -8,9 +8,9 @@ is servers.toml beside this file; listing.py has its fields. Nothing is built, a
 
 In each checkout, it runs `idunno deploy x . --dry-run` once, and counts the lines, the warnings and
 the CPU time of the whole process. Then it plans the first printed deploy, with the `idunno config`
-before it. That is right if it has the Dockerfile, context, target, build arguments, command and
-volumes of one of the owner's instructions. The owner's published image counts as its build.
-Variables and ports are not judged.
+before it. That is right if it has the Dockerfile, context, target, build arguments and command of
+one of the owner's instructions, and no volume that those lack. The owner's published image counts
+as its build. Variables and ports are not judged.
 
 --only    selects the repositories whose names contain a text.
 --old     also runs an older release, and prints the ratio of the CPU times.

@@ -82,9 +82,8 @@ def _differences(plan: ContainerPlan, volumes: Sequence[str], expected: Instruct
         yield from _of_build(plan.build, theirs, expected)
     yield from _of_command(plan, image, expected)
     paths = {posixpath.normpath(posixpath.join(image.workdir, path)) for path in volumes}
-    needed = set(map(posixpath.normpath, expected.volumes))
-    if not needed <= paths <= needed.union(map(posixpath.normpath, expected.other_mounts)):
-        yield f"volumes: {sorted(paths)}, not {sorted(needed)}"
+    if others := paths.difference(map(posixpath.normpath, expected.volumes)):
+        yield f"volumes: {sorted(others)}, which its owner does not mount"
 
 
 def _of_build(build: Build, theirs: Dockerfile, expected: Instructions) -> Iterator[str]:

@@ -18,8 +18,7 @@ class Instructions(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
     image: str = ""  # the published result of that build
     entrypoint: list[str] = []  # replaces ENTRYPOINT and CMD
     command: list[str] = []  # replaces CMD
-    volumes: list[str] = []
-    other_mounts: list[str] = []  # such as configuration, for which a volume is optional
+    volumes: list[str] = []  # all are optional, since an app keeps what it writes
     # These are not judged.
     port: int = 0
     env: dict[str, str] = {}

@@ -296,12 +296,13 @@ class Hint:
             "`--fetch-only` takes just its default": whole.fetch_only != given.fetch_only,
             "`--release` runs its release step at every start": whole.release != given.release,
             "`--network` lets it connect": set(whole.access.ports) - set(given.access.ports),
-            "a volume keeps its files": command.volumes,
         }
         return [text for text, is_added in additions.items() if is_added]
 
     def _gains(self, commands: Sequence[WholeCommand]) -> str:
         parts = list(dict.fromkeys(part for one in commands for part in self._additions(one)))
+        if any(one.volumes for one in commands):  # never the only reason for a command, since files are kept anyway
+            parts.append("`--volume` mounts what it declares")
         if commands[0].gains:
             on_cpu = IS_TRIAL.get()  # a trial's container gets no GPU
             *others, last = ("a trial on the CPU" if on_cpu and one == Gain.GPU else one for one in commands[0].gains)

@@ -80,7 +80,7 @@ async def report_version(
 
 def _with_hosts_setting(refusal: Finding, plan: VersionPlan) -> Finding:
     """Only the deployer has the source, which shows how to allow the hosts that the app rejects."""
-    from idunno.planner.builds.started_code import started_code  # few deploys need these
+    from idunno.planner.builds.started_code import started_modules  # few deploys need these
     from idunno.planner.needs.allowed_hosts import how_to_allow
     from idunno.planner.needs.code import Code
 
@@ -90,7 +90,7 @@ def _with_hosts_setting(refusal: Finding, plan: VersionPlan) -> Finding:
         variables = {**{name: value for name, _, value in of_image}, **variables}
     with suppress(OSError):  # the model is deployed all the same
         if build is not None:
-            code = Code.in_folder(build.project.folder, started_code(build).modules, variables)
+            code = Code.in_folder(build.project.folder, started_modules(build), variables)
         elif found.image is None:
             code = Code.of_version(found, variables)
     fix = how_to_allow(refusal.subject.split(","), plan.request.model, code, variables, plan.spec.secrets)

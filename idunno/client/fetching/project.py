@@ -19,7 +19,7 @@ from idunno.models.fetched.warm import JSON, PAGE, WarmRequest
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
 from idunno.planner.builds.build import Build
-from idunno.planner.builds.started_code import started_code
+from idunno.planner.builds.started_code import started_modules
 from idunno.planner.needs.code import Code
 from idunno.planner.needs.downloads import Download, downloads_of, narrowed
 from idunno.planner.runs.options import ProjectOptions
@@ -44,7 +44,7 @@ class Project:
     def _code(self) -> Code:
         variables = self.spec.variables
         if self.build is not None:
-            return Code.in_folder(self.build.project.folder, started_code(self.build).modules, variables)
+            return Code.in_folder(self.build.project.folder, started_modules(self.build), variables)
         return Code({}, {}, (), variables) if self.is_container else Code.of_version(self.found, variables)
 
     @cached_property

@@ -46,7 +46,7 @@ def carried_findings(candidate: Candidate, options: ProjectOptions) -> Iterator[
     files = candidate.build.folder.files
     for volume in run.volumes:
         if not mounted_code(run.source, volume, files) or lacks_code(candidate.recipe):
-            yield unmounted(run.source, volume, candidate.recipe.workdir, files, in_container=True)
+            yield from unmounted(run.source, volume, candidate.recipe.workdir, files, in_container=True)
     yield from _variables(run, options, gpus)
     if run.unapplied:
         yield Finding(Kind.SETTING, run.source, f"{some_of(run.unapplied)} of its `docker run` is not carried over")

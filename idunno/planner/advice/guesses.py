@@ -3,31 +3,27 @@
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Iterator, Mapping
 from typing import Final
 
 from idunno.base.text import some_of
 from idunno.models.findings import Finding, Gain, Kind, Remedy
-from idunno.models.hosted.changed_files import is_within
-from idunno.models.hosted.companions import folder_advice, marked
 from idunno.models.hosted.downloads import OFFLINE_VARIABLE, ONLINE
 from idunno.models.hosted.link_advice import TARGET, Advice, Caller, is_service_name
 from idunno.models.hosted.links import links_in
-from idunno.models.hosted.volumes import normal_path
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.files import REQUIREMENTS
 from idunno.models.known.imports import MODULES
 from idunno.models.requirements.lines import lines_of, name_of
 from idunno.planner.builds.build import Build
-from idunno.planner.builds.started_code import started_code
+from idunno.planner.builds.started_code import started_modules
 from idunno.planner.dockerfiles.libraries import PROGRAMS
 from idunno.planner.needs.code import Code
 from idunno.planner.needs.databases import database_servers, lacking_drivers
 from idunno.planner.needs.downloads import Download, downloads_of, narrowed_to_defaults
 from idunno.planner.needs.environment import environment_of
-from idunno.planner.needs.kept_files import kept_paths
+from idunno.planner.needs.outside_paths import outside_paths
 from idunno.planner.needs.packages import implied_packages, spacy_models
 from idunno.planner.needs.programs import programs_of
 from idunno.planner.needs.services import HTTPS, HUB_CLIENTS, api_keys, local_services_of_page, services_of
@@ -47,7 +43,7 @@ def cache_advice(model: str) -> str:
 def guesses_for(options: ProjectOptions, found: FoundModel, build: Build | None) -> Iterator[Finding]:
     """Raises OSError."""
     if build is not None:
-        modules, directory = started_code(build)
+        modules = started_modules(build)
         if not modules and build.project.directory:  # the other folders are not in its image
             inside = [name for name in build.project.folder.files if name.startswith(f"{build.project.directory}/")]
             modules = [name for name in inside if name.endswith(".py") and not TESTS.search(name)]
@@ -60,7 +56,7 @@ def guesses_for(options: ProjectOptions, found: FoundModel, build: Build | None)
     elif found.runtime in (WEB, "python"):
         if len(found.modules) > MODULES_MAX:
             return
-        code, directory = Code.of_version(found, options.variables), found.run_files.launch.directory
+        code = Code.of_version(found, options.variables)
         yield from _of_sandbox(found, code, _environment(options, found, None))
     else:
         return
@@ -78,7 +74,6 @@ def guesses_for(options: ProjectOptions, found: FoundModel, build: Build | None)
     environment = _environment(options, found, build)
     yield from _of_services(options, found, code, _package_lists(found, build))
     yield from _of_database_servers(options, code, environment)
-    yield from _of_files(options, code, directory, environment)
 
 
 def _of_streamlit(build: Build, code: Code) -> Iterator[Finding]:
@@ -117,6 +112,9 @@ def _of_sandbox(found: FoundModel, code: Code, environment: Mapping[str, str]) -
     for program in programs_of(code):
         text = f"it may run {program.name}, but the sandbox starts no programs"
         yield Finding(Kind.GUESS, program.file, text, Remedy(container=Gain.PROGRAMS))
+    for path, file in outside_paths(code, environment).items():
+        text = f"it may write to {path}, but only a container can write outside the project"
+        yield Finding(Kind.GUESS, file, text, Remedy(container=Gain.FILE_SYSTEM))
     if (listed := _requirements(found)) is None:  # it uses the worker's packages
         return
     lacking = [*implied_packages(code, listed), *spacy_models(code, listed)]
@@ -157,24 +155,6 @@ def _environment(options: ProjectOptions, found: FoundModel, build: Build | None
     """The variables that the app has under the whole command. A secret's value is UNKNOWN."""
     declared = {**build.recipe.env, **build.service.env} if build else {**found.run_files.variables(), **found.secrets}
     return {**declared, **environment_of(options, options.env_file or found.unused_env_file)}
-
-
-def _of_files(options: ProjectOptions, code: Code, directory: str, environment: Mapping[str, str]) -> Iterator[Finding]:
-    for path, file, obstacle, needs_folder in kept_paths(code, directory, environment):
-        if is_within(marked(path) if needs_folder else path, options.config.volumes):
-            continue
-        lost, remedy = f"what it writes to {path} ends with its process", Remedy()
-        if needs_folder:
-            text = folder_advice(path)
-        elif obstacle:
-            text = f"{lost}, and {obstacle}: move it into a new folder, and make that a volume"
-        elif path.startswith("/") and not options.container:
-            text = f"{lost}: only a container can keep a path outside the project"
-            remedy = Remedy(container=Gain.VOLUME_PATH)
-        else:
-            text = f"{lost}: set `--volume {shlex.quote(normal_path(path))}`"
-            remedy = Remedy(volumes=(normal_path(path),))
-        yield Finding(Kind.GUESS, file, text, remedy)
 
 
 def _of_downloads(options: ProjectOptions, build: Build | None, downloads: list[Download]) -> Iterator[Finding]:

@@ -157,8 +157,7 @@ def completed(attempt: Attempt) -> WholeCommand:
     for finding in findings:
         options = _with_remedy(options, _without_fetch(finding.remedy) if is_on_gpu else finding.remedy)
     options = replace(options, env_file=options.env_file or (attempt.found.unused_env_file if attempt.found else None))
-    # A volume would hide the next version of a database that is only read.
-    volumes = _new_volumes(options, [one.remedy for one in findings if one.kind != Kind.DATABASE])
+    volumes = _new_volumes(options, [one.remedy for one in findings if one.kind == Kind.VOLUME])
     stop_timeout_s = max((one.remedy.stop_timeout_s for one in findings), default=0)
     return WholeCommand(options, volumes, attempt, links=_new_links(options, findings), stop_timeout_s=stop_timeout_s)
 

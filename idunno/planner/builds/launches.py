@@ -203,15 +203,9 @@ class ContainerStart:
 
     def _of_image(self) -> Iterator[Finding]:
         source, check = self._recipe.source, self._config.healthcheck or {}
-        for volume in self._config.volumes or ():
-            yield self._unmounted(source, volume)
         if check.get("Test") not in (None, [], ["NONE"]):
             text = "HEALTHCHECK is not run: set a health path with `idunno config NAME --health PATH`"
             yield Finding(Kind.SETTING, source, text, Remedy(health_path=True))
-
-    def _unmounted(self, source: str, volume: str) -> Finding:
-        files = self._build.project.folder.files if self._build else ()
-        return unmounted(source, volume, self._config.working_dir or "/", files, in_container=True)
 
     def _of_service(self, supplied: Collection[str]) -> Iterator[Finding]:
         if self._build is None or self._service is None:
@@ -229,7 +223,7 @@ class ContainerStart:
             yield Finding(Kind.SETTING, source, text)
         for volume in service.volumes:
             if not mounted_code(source, volume, folder.files) or lacks_code(self._recipe):
-                yield self._unmounted(source, volume)
+                yield from unmounted(source, volume, self._config.working_dir or "/", folder.files, in_container=True)
 
 
 def expected_config(build: Build | None) -> RunConfig:
@@ -242,7 +236,6 @@ def expected_config(build: Build | None) -> RunConfig:
         entrypoint=list(recipe.entrypoint),
         cmd=list(recipe.command),
         env=[f"{name}={value}" for name, value in recipe.env.items()],
-        volumes=dict.fromkeys(recipe.volumes),
         working_dir=recipe.workdir,
         healthcheck={"Test": ["CMD"]} if has_check else None,
     )

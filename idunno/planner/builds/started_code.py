@@ -2,25 +2,16 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
-
 from idunno.planner.builds.build import Build
 from idunno.planner.projects import scripts
 from idunno.planner.projects.commands import commands_of, file_of, steps_of
 from idunno.planner.projects.own_servers import with_pages
 
 
-class StartedCode(NamedTuple):
-    """The modules, which begin with the app's, and their working directory in the project."""
-
-    modules: list[str]  # empty: they are not known
-    directory: str
-
-
-def started_code(build: Build) -> StartedCode:
-    """Raises OSError."""
+def started_modules(build: Build) -> list[str]:
+    """They begin with the app's; [] if they are not known. Raises OSError."""
     if build.written is not None:
-        return StartedCode(list(build.written.serving.modules), build.written.serving.directory)
+        return list(build.written.serving.modules)
     folder, recipe = build.project.folder, build.project.service or build.recipe
     commands = list(commands_of(folder, recipe, {}))
     words = [word for step in steps_of(folder, recipe, {}) for word in step.words]
@@ -29,5 +20,4 @@ def started_code(build: Build) -> StartedCode:
     modules = [name for entry in entries for name in scripts.reached(folder, entry)]
     if "streamlit" in words:
         modules = with_pages(folder, modules)
-    directory = commands[0].directory if commands else None
-    return StartedCode(list(dict.fromkeys(modules)), build.project.directory if directory is None else directory)
+    return list(dict.fromkeys(modules))

@@ -259,7 +259,7 @@ def _differences(project: Project, serving: Serving) -> Iterator[Finding]:
         yield Finding(Kind.SERVICE, recipe.source, f"`{redacted(companion)}` is not started")
     for volume in recipe.volumes:
         if not mounted_code(recipe.source, volume, folder.files):
-            yield unmounted(recipe.source, volume, recipe.workdir, folder.files, in_container=True)
+            yield from unmounted(recipe.source, volume, recipe.workdir, folder.files, in_container=True)
     yield from () if project.options.env_file else lacking_env_files(recipe, folder.root)
     for other in recipes_in(folder):
         if other.error:

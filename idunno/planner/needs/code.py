@@ -5,7 +5,6 @@ from __future__ import annotations
 import ast
 import posixpath
 import re
-from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
@@ -18,15 +17,13 @@ from idunno.models.kinds.survey_cache import Section
 from idunno.models.kinds.syntax_trees import N, nodes_of, per_node, tree_of, walk
 from idunno.planner.needs import config_files
 from idunno.planner.needs.model_names import DefaultValues, SeparateValues
-from idunno.planner.needs.values import AppValues, ObjectValues, argument_of
+from idunno.planner.needs.values import AppValues, argument_of
 from idunno.planner.projects.folder import PARSED_BYTES_MAX, TESTS, Folder, joined, parents
 from idunno.planner.starts.python_code import is_main_test
 
 BY_FILE: Final = "<project>"
 """Stands for the project's folder in a path that begins with `__file__`."""
 _CODES: Final[Section[Code]] = Section(size_max=4)
-_AT_START: Final = re.compile(r"startup|before_first_request|cli\.command")
-"""The decorators of functions that no request runs."""
 
 
 class Origin(NamedTuple):
@@ -89,14 +86,6 @@ class Code:
         names = set(filter(re.compile(pattern).fullmatch, self._called_names))
         return [call for call in self._calls if call.name in names] if names else []
 
-    def later_calls(self, pattern: str) -> list[Call]:
-        """Those that a request may make."""
-        return [call for call in self.calls(pattern) if not self.runs_at_start(call.node)]
-
-    def runs_at_start(self, node: ast.AST) -> bool:
-        """Whether no request runs it."""
-        return node in self._at_start
-
     def importers(self, package: str) -> list[str]:
         """The modules that import a package, or a part of it."""
         return [
@@ -126,32 +115,12 @@ class Code:
         return {*self.files, *folders, *(above for one in folders for above in parents(one))}
 
     @cached_property
-    def _at_start(self) -> set[ast.AST]:
-        """The nodes that run once: outside of functions, or in those that only such nodes call.
-        Streamlit runs its whole script for each request."""
-        functions: list[ast.FunctionDef | ast.AsyncFunctionDef] = self._nodes_of(ast.FunctionDef, ast.AsyncFunctionDef)
-        scripts = [self.trees[name] for name in self.importers("streamlit")]
-        lambdas = self._nodes_of(ast.Lambda)
-        early = set(self.nodes).difference(*map(walk, [*functions, *lambdas, *scripts]))
-        called = {call.node.func for call in self._calls}
-        uses = defaultdict[str, set[ast.AST]](set)
-        for name in self._nodes_of(ast.Name):
-            uses[name.id].add(name)
-        for attribute in self._nodes_of(ast.Attribute):
-            uses[attribute.attr].add(attribute)
-        for function in [*reversed(functions), *functions]:  # a caller may come before or after it
-            its = uses[function.name]
-            if _is_start_hook(function) or (its and its <= called and its <= early and not function.decorator_list):
-                early.update(_run_by(function))
-        return early
-
-    @cached_property
     def nodes(self) -> list[ast.AST]:
         return [node for tree in self.trees.values() for node in walk(tree)]
 
     @cached_property
     def _paths(self) -> AppValues:
-        return self._read_by(ObjectValues)
+        return self._read_by(AppValues)
 
     @cached_property
     def separate(self) -> AppValues:
@@ -182,20 +151,6 @@ def dotted(node: ast.expr) -> str:
     if isinstance(node, ast.Attribute):
         return f"{dotted(node.value)}.{node.attr}"
     return node.id if isinstance(node, ast.Name) else ""
-
-
-def _is_start_hook(function: ast.FunctionDef | ast.AsyncFunctionDef) -> bool:
-    decorators = " ".join(map(ast.unparse, function.decorator_list))
-    is_cached = "cache" in decorators and not function.args.args
-    return is_cached or function.name == "lifespan" or bool(_AT_START.search(decorators))
-
-
-def _run_by(node: ast.AST) -> Iterator[ast.AST]:
-    """Its nodes, without the functions that it defines, as an app's factory does."""
-    for child in ast.iter_child_nodes(node):
-        if not isinstance(child, ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda):
-            yield child
-            yield from _run_by(child)
 
 
 def _as_run(tree: ast.Module, *, is_main: bool) -> ast.Module:

@@ -16,7 +16,6 @@ from typing import Final, NamedTuple, TypeGuard
 from idunno.models.kinds.code_paths import UNKNOWN
 from idunno.models.kinds.syntax_trees import nodes_of, tree_of, walk
 from idunno.planner.needs.code import BY_FILE, Call, Code, dotted, named_calls
-from idunno.planner.needs.own_files import Written
 from idunno.planner.needs.values import AppValues, argument_of, name_in
 from idunno.planner.projects.folder import TEXT_BYTES_MAX, joined, parents
 
@@ -40,12 +39,12 @@ type Values = list[object]
 has UNKNOWN for each part that is not."""
 
 
-def django_databases(code: Code, environment: Mapping[str, str]) -> Iterator[Written]:
-    """`environment`: with UNKNOWN as the value of a secret. Raises OSError."""
-    for module in _settings_modules(code, environment) if _uses_database(code) else ():
-        for database in _databases(code, module, environment):
-            if _may_be_file(database):
-                yield from (Written(path, module) for path in _strings(database.get("NAME", [])))
+def sqlite_files(code: Code, environment: Mapping[str, str]) -> Iterator[tuple[str, list[str]]]:
+    """The settings module, with the paths that its SQLite databases may have. `environment`: with
+    UNKNOWN as the value of a secret. Raises OSError."""
+    for module in _settings_modules(code, environment)[:1] if code.importers("django") else ():
+        files = filter(_may_be_file, _databases(code, module, environment))
+        yield module, [path for database in files for path in _strings(database.get("NAME", []))]
 
 
 class ServerSettings(NamedTuple):
@@ -117,16 +116,6 @@ def default_settings(code: Code) -> list[str]:
 def _defaults(code: Code) -> list[Call]:
     calls = code.calls(r".*environ\.setdefault")
     return [call for call in calls if SETTINGS_VARIABLE in code.strings(call.argument(0))]
-
-
-def _uses_database(code: Code) -> bool:
-    """Every new project has the setting, also one that only serves a model."""
-    if not code.importers("django"):
-        return False
-    importers = (*code.importers("django.db"), *code.importers("django.contrib.gis.db"))
-    has_models = any(nodes_of(code.trees[name], ast.ClassDef) for name in importers)
-    has_queries = any(isinstance(node, ast.Attribute) and node.attr in ("objects", "session") for node in code.nodes)
-    return has_models or has_queries or bool(code.importers("django.contrib.auth") or code.calls(r"django\.db\..*"))
 
 
 def _settings_modules(code: Code, environment: Mapping[str, str]) -> list[str]:

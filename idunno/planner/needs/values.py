@@ -8,7 +8,6 @@ from functools import cached_property
 from typing import Final
 
 from idunno.models.kinds.code_paths import UNKNOWN, CodePaths
-from idunno.models.kinds.syntax_trees import nodes_of
 from idunno.planner.needs.config_files import Entry
 
 CHOICES: Final = {"Dropdown": 0, "Radio": 0, "selectbox": 1, "radio": 1, "select_slider": 1}
@@ -70,34 +69,6 @@ class AppValues(CodePaths):
             if values := [one.value for one in self._entries if one.keys[-count:] == keys[-count:]]:
                 return values
         return []
-
-
-class ObjectValues(AppValues):
-    """Also follows a path through a property, and through the position of a dataclass's field."""
-
-    def __init__(self, modules: Mapping[str, ast.Module], variables: Mapping[str, str], entries: Sequence[Entry]):
-        classes = [one for tree in modules.values() for one in nodes_of(tree, ast.ClassDef)]
-        methods = (one for owner in classes for one in owner.body if isinstance(one, ast.FunctionDef))
-        self._properties = {one.name for one in methods if _has_decorator(one, "property")}
-        self._dataclasses = {one.name: one for one in classes if _has_decorator(one, "dataclass")}
-        super().__init__(modules, variables, entries)
-
-    def _record_arguments(self, call: ast.Call) -> None:
-        super()._record_arguments(call)
-        if owner := self._dataclasses.get(name_in(call.func)):
-            fields = (name_in(one.target) for one in owner.body if isinstance(one, ast.AnnAssign))
-            for name, value in zip(fields, call.args, strict=False):
-                self._assign(ast.Name(name), value)
-
-    def _evaluate(self, node: ast.expr) -> Iterable[str]:
-        values = super()._evaluate(node)
-        if isinstance(node, ast.Attribute) and node.attr in self._properties:
-            return [*values, *self._shared_union(node.attr, self._returned_by)]
-        return values
-
-
-def _has_decorator(node: ast.FunctionDef | ast.ClassDef, word: str) -> bool:
-    return any(word in ast.unparse(one) for one in node.decorator_list)
 
 
 def argument_of(call: ast.Call, position: int | None, *keywords: str) -> ast.expr | None:

@@ -192,7 +192,7 @@ def _of_volumes(declared: Declarations) -> Iterator[Finding]:
         workdir = next((one.workdir for one in (recipe, *declared.recipes) if one.workdir != "/"), "/")
         for volume in recipe.volumes:
             if not mounted_code(recipe.source, volume, declared.folder.files):
-                yield unmounted(recipe.source, volume, workdir, declared.folder.files, in_container=False)
+                yield from unmounted(recipe.source, volume, workdir, declared.folder.files, in_container=False)
 
 
 def _is_renamed(folder: Folder, recipe: Recipe, origin: str, target: str) -> bool:

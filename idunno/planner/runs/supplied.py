@@ -43,8 +43,6 @@ def _is_supplied(finding: Finding, config: ModelConfig) -> bool:
     remedy = finding.remedy
     if finding.kind == Kind.VARIABLE:
         return finding.subject in config.env or finding.subject in config.secrets
-    if remedy.volumes:
-        return all(is_within(path, config.volumes) for path in remedy.volumes)
     if finding.kind == Kind.VOLUME and not remedy.container:  # one that is not advised may be set all the same
         return is_within(finding.subject, config.volumes)
     if remedy.stop_timeout_s:

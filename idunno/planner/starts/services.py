@@ -36,7 +36,7 @@ def _of_render(source: str, service: dict[Any, Any]) -> Recipe:
     if (python := env.pop("PYTHON_VERSION", "")) and "$" not in python:
         recipe.base = f"python:{python}"
     if disk := _mapping(service.get("disk")):
-        recipe.volumes.append(_text(disk.get("mountPath")))
+        recipe.volumes.append(f"{_text(disk.get('name')) or 'disk'}:{_text(disk.get('mountPath'))}")
     if "docker" in (service.get("runtime"), service.get("env")):
         recipe.dockerfile = _beside(source, _text(service.get("dockerfilePath", "Dockerfile")))
     return recipe

@@ -1,14 +1,17 @@
-"""The warning for a volume that a Dockerfile, Compose or a platform declares."""
+"""What a deploy lacks of a volume that a Dockerfile, Compose or a platform declares."""
 
 from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Collection
+import shlex
+from collections.abc import Collection, Iterator
 from typing import Final
 
+from idunno.base.errors import InvalidArgument
 from idunno.models.findings import Finding, Gain, Kind, Remedy
-from idunno.models.hosted.changed_files import how_to_keep, is_data, volumes_for
+from idunno.models.hosted.changed_files import is_data
+from idunno.models.hosted.volumes import check_volume
 from idunno.models.known import weights
 from idunno.planner.starts.recipes import Recipe
 
@@ -21,29 +24,34 @@ _DOWNLOAD_CACHE: Final = re.compile(
 _WORKING_DIRECTORY: Final = re.compile(r"^(\$\(pwd\)|`pwd`|\$PWD|\$\{PWD\})")
 
 
-def unmounted(source: str, volume: str, workdir: str, files: Collection[str], *, in_container: bool) -> Finding:
-    """`volume`: as `[ORIGIN:]TARGET[:MODE]` in the file `source`. `workdir`: the declared working
-    directory, or "/". `files`: the project's."""
-    lost = f"the volume {volume} is not mounted, and what the app writes ends with its process"
+def unmounted(
+    source: str, volume: str, workdir: str, files: Collection[str], *, in_container: bool
+) -> Iterator[Finding]:
+    """Nothing if the app does as well without it, since it keeps what it writes. `volume`: as
+    `[ORIGIN:]TARGET[:MODE]` in the file `source`. `workdir`: the declared working directory, or
+    "/". `files`: the project's."""
     origin, target, *modes = volume.split(":") if ":" in volume else ("", volume)
-    target = posixpath.normpath(target)
-    path = _as_the_app_sees_it(origin, target, workdir, in_container=in_container)
+    origin, target = _WORKING_DIRECTORY.sub(".", origin), posixpath.normpath(target)
+    path, is_bind = _as_the_app_sees_it(origin, target, workdir, in_container=in_container), origin.startswith(".")
+    place = posixpath.normpath(posixpath.join(posixpath.dirname(source), origin if is_bind else path))
+    inside = [name for name in files if f"{name}/".startswith(f"{place}/")]
+    has_code = f"{workdir}/".startswith(f"{target}/") or place == "." or any(map(_is_of_a_version, inside))
     is_read_only = "ro" in ",".join(modes).split(",") or _NOT_WRITTEN.fullmatch(target)
-    in_project = posixpath.join(posixpath.dirname(source), origin if origin.startswith(".") else path)
-    has_code = f"{workdir}/".startswith(f"{target}/") or _has_code(posixpath.normpath(in_project), files)
-    has_downloads = in_container and bool(_DOWNLOAD_CACHE.search(target))
-    is_kept = has_downloads or is_data(f"{target}/file")
-    if is_read_only or (has_code and origin.startswith(".")):
-        text = f"the volume {volume} is not mounted, so the app has only the files that are deployed with it"
-        return Finding(Kind.VOLUME, source, text, subject=path)
-    if has_code or "$" in volume.removeprefix(origin) or not is_kept:
-        return Finding(Kind.VOLUME, source, lost, subject=path)
-    if path.startswith("/") and not in_container:
-        text = f"{lost}: only a container can keep a path outside the project"
-        return Finding(Kind.VOLUME, source, text, Remedy(container=Gain.VOLUME_PATH), path)
-    text = f"{lost}: {how_to_keep('NAME', [path])}"
     # A worker has no internet to fill a cache.
-    return Finding(Kind.VOLUME, source, text, Remedy(volumes=volumes_for([path]), fetch=has_downloads), path)
+    has_downloads = in_container and not is_read_only and bool(_DOWNLOAD_CACHE.search(target))
+    is_written = not (is_read_only or has_code or "$" in target) and (has_downloads or is_data(f"{target}/file"))
+    lacks_files = is_read_only or (is_bind and (has_code or has_downloads or (inside and path.startswith("/"))))
+
+    def finding(consequence: str, remedy: Remedy) -> Finding:
+        return Finding(Kind.VOLUME, source, f"the volume {volume} is not mounted{consequence}", remedy, path)
+
+    if is_written and path.startswith("/") and not in_container:
+        yield finding(", and only a container can write outside the project", Remedy(container=Gain.VOLUME_PATH))
+    elif origin and lacks_files:
+        yield finding(", so the app has only the files that are deployed with it", Remedy(fetch=has_downloads))
+    elif origin and not is_bind and is_written and _may_be_declared(path):
+        how = f"`idunno config NAME --volume {shlex.quote(path)}` also keeps what the app's load writes there"
+        yield finding(f": {how}", Remedy(volumes=(path,), fetch=has_downloads))
 
 
 def mounted_code(source: str, volume: str, files: Collection[str]) -> list[str]:
@@ -74,6 +82,13 @@ def _as_the_app_sees_it(origin: str, target: str, workdir: str, *, in_container:
     return re.sub(r"^/(root|home/[^/]+)/", "~/", target)
 
 
-def _has_code(place: str, files: Collection[str]) -> bool:
-    inside = (name for name in files if f"{name}/".startswith(f"{place}/"))
-    return place == "." or any(name.endswith(".py") or weights.OF_A_VERSION.search(name) for name in inside)
+def _is_of_a_version(name: str) -> bool:
+    return name.endswith(".py") or bool(weights.OF_A_VERSION.search(name))
+
+
+def _may_be_declared(path: str) -> bool:
+    try:
+        check_volume([path], 0)
+    except InvalidArgument:
+        return False
+    return True

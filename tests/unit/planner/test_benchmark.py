@@ -37,7 +37,7 @@ SERVER = Server(
         ("--target cpu", "", ["target"]),
         ("SIZE=2", "SIZE=1", ["build arguments"]),
         ("-- --fast", "", ["command"]),
-        ("idunno config x --volume data", "", ["volumes"]),
+        ("idunno config x --volume data", "", []),
         ("data", "data --volume more", ["volumes"]),
     ],
 )

@@ -40,10 +40,6 @@ SETTINGS = {
     "Dockerfile: HEALTHCHECK is not run: set a health path with `idunno config NAME --health PATH`": ModelConfig(
         health="/"
     ),
-    f"{LOST}: {KEEPS}": ModelConfig(volumes=("a b", "data")),
-    f"each process has its own a.db, and what it writes there is lost when it ends: {KEEPS}": ModelConfig(
-        volumes=("a b", "data")
-    ),
 }
 
 
@@ -58,6 +54,19 @@ def test_a_setting_ends_a_stored_difference(line, config):
     findings = stored_findings([line], [])
     assert unsupplied(findings, NO_CONFIG)
     assert not unsupplied(findings, config)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        LOST,
+        f"{LOST}: {KEEPS}",
+        f"each process has its own a.db, and what it writes there is lost when it ends: {KEEPS}",
+    ],
+)
+def test_a_stored_warning_of_lost_files_is_not_shown(line):
+    as_data = Finding(Kind.VOLUME, "", line, Remedy(volumes=("data",)))
+    assert stored_findings([line], []) == stored_findings([line], [as_data]) == []
 
 
 def test_another_wording_needs_its_data():

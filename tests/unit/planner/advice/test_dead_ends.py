@@ -32,12 +32,6 @@ BENTO = {
     "service.py": "import bentoml\n@bentoml.service\nclass Iris:\n    model = bentoml.models.get('iris')\n",
 }
 SAVES = "import bentoml\nbentoml.sklearn.save_model('iris', None)\n"
-KEEPS_ROWS = f"""{FLASK}
-import sqlite3
-@app.post("/")
-def add():
-    sqlite3.connect("db/keys.db").execute("insert into keys values (1)")
-"""
 DOWNLOADS = f"{FLASK}\nimport nltk\nnltk.download('punkt')\n"
 POSTGRESQL = "{'ENGINE': 'django.db.backends.postgresql', 'HOST': 'db'}"
 
@@ -67,11 +61,9 @@ def asked_for(text):
 @pytest.mark.parametrize(
     ("files", "flag"),
     [
-        (SERVER | {"app.py": KEEPS_ROWS} | readme("docker run -p 80:8000 acme/polyglot"), "--volume"),
-        (APP | {"app.py": KEEPS_ROWS}, "--volume"),
         (APP | {"app.py": DOWNLOADS}, "--fetch"),
         (APP | {"app.py": f"{FLASK}\nimport openai\nopenai.OpenAI()\n"}, "--network"),
-        (SERVER | compose("volumes: ['./uploads:/app/uploads']"), "--volume"),
+        (SERVER | {"app.py": DOWNLOADS} | compose("volumes: ['uploads:/app/uploads']"), "--volume"),
         (SERVER | {"app.py": DOWNLOADS, "prod.vars": "A=1\n"} | compose("env_file: prod.vars"), "--env-file"),
         (SERVER | {"app.py": DOWNLOADS} | compose("env_file: absent.env"), "--fetch"),
         (APP | {"Procfile": "release: python app.py\nweb: gunicorn app:app\n"}, "--release"),

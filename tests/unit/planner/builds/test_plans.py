@@ -91,8 +91,8 @@ def test_a_plain_app_has_no_differences_and_publishes_no_code():
 
     files["Dockerfile"] += "VOLUME /data\nHEALTHCHECK CMD true"
     files["app.py"] += "@app.websocket('/ws')\ndef ws(): pass"
-    for expected, text in zip(["/data", "HEALTHCHECK"], version_of(files).warnings, strict=True):
-        assert expected in text
+    (warning,) = version_of(files).warnings
+    assert "HEALTHCHECK" in warning
 
 
 @pytest.mark.parametrize(

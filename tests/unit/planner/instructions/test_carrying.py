@@ -44,9 +44,9 @@ def test_a_line_is_never_applied_unasked():
 
 
 def test_the_users_options_win():
-    files = SERVER | readme(f"{RUN} -e VOICE=de -v notes:/data {OWN} --threads 4")
+    files = SERVER | readme(f"{RUN} -e VOICE=de -e SPEED=2 {OWN} --threads 4")
     words = first_deploy(files, "--container", "--env", "VOICE=fr", "--", "--preload")
-    assert (values("--env", words), arguments(words)) == (["VOICE=fr"], ["--preload"])
+    assert (sorted(values("--env", words)), arguments(words)) == (["SPEED=2", "VOICE=fr"], ["--preload"])
 
 
 def test_an_entry_point_becomes_the_command():

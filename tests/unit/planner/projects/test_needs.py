@@ -20,7 +20,7 @@ from idunno.models.kinds.launch import Launch
 from idunno.planner.advice.attempts import plan_attempt
 from idunno.planner.needs.code import Code
 from idunno.planner.needs.downloads import downloads_of
-from idunno.planner.needs.kept_files import kept_paths
+from idunno.planner.needs.outside_paths import outside_paths
 from idunno.planner.projects.folder import Folder
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.runs.spec import RecordedFlags
@@ -81,28 +81,20 @@ def test_downloads_are_found_and_can_be_repeated(imports, source, repeated):
 @pytest.mark.parametrize(
     ("source", "paths"),
     [
-        (STORES, ["index/"]),
-        (STORES.replace(".add(", ".query("), []),
-        (INSERTS.format("'app.db'"), ["app.db"]),
-        (INSERTS.format("os.path.join(os.path.dirname(__file__), 'data', 'a.db')"), ["data/"]),
-        (INSERTS.format("'models/a.db'"), ["models/a.db"]),
-        (INSERTS.format("'a.db'") + "\ndef setup(): put()\nsetup()", []),
-        (INSERTS.format("'a.db'") + "\nbutton.click(put)", ["a.db"]),
-        (INSERTS.format("'a.db'") + "\ndef make():\n @app.post('/')\n def add(): put()\nmake()", ["a.db"]),
-        (STORES.replace("./index", "data/index") + "shutil.rmtree('data/index')", ["data/"]),
-        (STORES.replace("PersistentClient(path", "Settings(persist_directory"), []),
-        (INSERTS.format("':memory:'"), []),
+        (STORES, []),
+        (STORES.replace("./index", "/data/index"), ["/data/index"]),
+        (INSERTS.format("os.path.join(os.path.dirname(__file__), 'data', 'a.db')"), []),
+        (INSERTS.format("os.getenv('DB', '/data/a.db')"), ["/data/a.db"]),
+        (INSERTS.format("'/data/a.db' if os.path.isdir('/data') else 'a.db'"), []),
         (INSERTS.format("'/tmp/a.db'"), []),
-        (INSERTS.format("'a.db'").replace("INSERT INTO", "SELECT"), []),
-        ("import flask_sqlalchemy\nURL = 'sqlite:///a.db'\ndef put(x): db.session.add(x)", ["instance/"]),
-        ("import os\ndef put(f): f.save(f'docs/{f.name}')\ndef ls(): os.listdir('docs')", ["docs/"]),
-        ("def put(f):\n f.save(f'uploads/{f.name}')\n open(f'uploads/{f.name}')", []),
-        ("def put():\n open('notes.json')\n open('notes.json', 'w')", ["notes.json"]),
-        ("def train():\n open('model.pkl', 'rb')\n open('model.pkl', 'wb')", []),
+        ("import sqlalchemy\nsqlalchemy.create_engine('sqlite:////data/a.db')", ["/data/a.db"]),
+        ("import sqlalchemy\nsqlalchemy.create_engine('sqlite:///a.db')", []),
+        ("open('/data/notes.json', 'a')", ["/data/notes.json"]),
+        ("open('/etc/hostname')", []),
     ],
 )
-def test_only_what_requests_write_and_read_again_needs_a_volume(source, paths):
-    assert [one.path for one in kept_paths(code_of(source, ["models/m.pkl"]), "")] == paths
+def test_the_absolute_paths_that_an_app_writes_to_are_found(source, paths):
+    assert list(outside_paths(code_of(source), {})) == paths
 
 
 def commands_in(text):
@@ -121,8 +113,8 @@ def printed(files, **options):
 @pytest.mark.parametrize("server", [FLASK, GRADIO])
 def test_one_message_has_all_and_its_command_lacks_nothing(server):
     files = APP | {"app.py": server + LOADS + STORES + READS, ".env": "A=1"}
-    assert printed(files) == ["idunno config rag --volume index", f"{DEPLOY} --env-file .env --container --fetch"]
-    assert printed({}, container=True, fetch=True, env_file=Path(".env"), config=ModelConfig(volumes=("index",))) == []
+    assert printed(files) == [f"{DEPLOY} --env-file .env --container --fetch"]
+    assert printed({}, container=True, fetch=True, env_file=Path(".env")) == []
 
 
 @pytest.mark.parametrize(
@@ -238,19 +230,28 @@ def test_an_image_gets_what_no_import_shows(files, line):
 
 def test_an_absolute_volume_needs_a_container():
     files = APP | {"app.py": FLASK + INSERTS.format("'/data/a.db'")}
-    assert printed(files) == ["idunno config rag --volume /data/a.db", f"{DEPLOY} --container"]
+    assert printed(files) == [f"{DEPLOY} --container"]
 
 
-def test_a_declared_volume_joins_the_command():
+def test_a_dockerfiles_volume_needs_only_its_container():
     files = APP | {"app.py": FLASK, "Dockerfile": f"{IMAGE}VOLUME /data"}
-    assert printed(files) == ["idunno config rag --volume /data", f"{DEPLOY} --container"]
+    assert printed(files) == [f"{DEPLOY} --container"]
 
 
-def test_replicas_get_the_warning_but_no_volume():
-    write_files(Path(), APP | {"app.py": FLASK + STORES})
-    plan = dry_run(DeployRequest("rag", ".", counts=WorkerCounts(2)), ".")
-    assert "index/ ends with its process" in plan.warnings[0]
+@pytest.mark.parametrize("container", [None, True])
+def test_what_an_app_writes_needs_no_option(container):
+    write_files(Path(), APP | {"app.py": FLASK + STORES + INSERTS.format("'data/a.db'")})
+    plan = dry_run(DeployRequest("rag", ".", project=ProjectOptions(container=container)), ".")
+    assert not [line for line in plan.warnings if line.startswith("app.py")]
     assert not plan.hint
+
+
+@pytest.mark.parametrize(("workers", "settings"), [(1, ["idunno config rag --volume /data"]), (2, [])])
+def test_a_platforms_disk_joins_the_command_of_one_process(workers, settings):
+    render = "services: [{type: web, startCommand: 'gunicorn app:app', disk: {name: rows, mountPath: /data}}]"
+    write_files(Path(), APP | {"app.py": FLASK, "render.yaml": render})
+    plan = dry_run(DeployRequest("rag", ".", counts=WorkerCounts(workers)), ".")
+    assert commands_in(plan.hint) == [*settings, f"{DEPLOY} --container"]
 
 
 def test_streamlit_is_warned_of_its_missing_secrets():
@@ -285,19 +286,9 @@ async def test_a_running_app_gets_one_command_for_all_refusals(monkeypatch):
         Finding(Kind.REFUSED_PROGRAM, "", "", Remedy(container=Gain.PROGRAMS)),
         Finding(Kind.REFUSED_CALL, "", "", Remedy(fetch=True)),
         Finding(Kind.REFUSED_CALL, "", "", Remedy(ports=(443, 5432))),
-        Finding(Kind.CHANGED_FILES, "", "", Remedy(volumes=("data",))),
     ]
     lines = await refusals.command_advice(None, "rag", warnings, ModelConfig(network=(443,)), is_app=True)
-    assert lines[1:] == [
-        "  idunno config rag --volume data",
-        f"  {DEPLOY} --web app:app --container --fetch --network 5432",
-    ]
-
-
-def test_a_database_that_is_only_read_gets_no_volume():
-    hint = Hint(DeployRequest("rag", str(write_files(Path(), APP | {"app.py": FLASK}))))
-    hint.observed += [Finding(Kind.DATABASE, "", "", Remedy(volumes=("a.db",)))]
-    assert not hint.text()
+    assert lines[1:] == [f"  {DEPLOY} --web app:app --container --fetch --network 5432"]
 
 
 def test_a_refused_download_needs_no_container_although_there_is_a_dockerfile():
@@ -314,12 +305,6 @@ def test_an_own_dockerfile_without_the_apps_program_gets_a_warning(step):
     write_files(Path(), APP | {"app.py": FLASK + READS, "Dockerfile": IMAGE + step})
     plan = dry_run(DeployRequest("rag", ".", project=ProjectOptions(container=True)), ".")
     assert any("tesseract-ocr" in line for line in plan.warnings) == (not step)
-
-
-@pytest.mark.parametrize(("file", "path", "needs_folder"), [("a.db", "a.db", True), ("data/a.db", "data/", False)])
-def test_duckdb_needs_a_folder(file, path, needs_folder):
-    (kept,) = kept_paths(code_of(INSERTS.format(repr(file)).replace("sqlite3", "duckdb"), []), "")
-    assert (kept.path, kept.needs_folder) == (path, needs_folder)
 
 
 @pytest.mark.parametrize("container", [None, True])

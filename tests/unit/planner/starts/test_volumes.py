@@ -2,6 +2,7 @@
 
 import pytest
 
+from idunno.models.findings import Gain, Remedy
 from idunno.models.hosted.changed_files import how_to_keep, path_to_keep
 from idunno.models.hosted.config import ModelConfig
 from idunno.planner.runs.supplied import unsupplied
@@ -10,37 +11,49 @@ from idunno.planner.starts.volumes import unmounted
 FILES = ["src/app.py", "weights/best.pt", "data/seed.csv"]
 
 
+def remedies(volume, *, in_container):
+    return [one.remedy for one in unmounted("compose.yml", volume, "/app", FILES, in_container=in_container)]
+
+
+CONTAINER, WARNING = Remedy(container=Gain.VOLUME_PATH), Remedy()
+HUB = "/root/.cache/huggingface"
+
+
 @pytest.mark.parametrize(
     ("volume", "in_sandbox", "in_container"),
     [
-        ("/app/data/", "data", "data"),
-        ("./app.db:/app/app.db:rw", "app.db", "app.db"),
-        ("index:/index", None, "/index"),
-        ("store:/root/.store", "~/.store", "/root/.store"),
-        (".:/app", None, None),
-        ("./src:/app/src", None, None),
-        ("./weights:/weights", None, None),
-        ("./data:/app/data:ro", None, None),
-        ("hub:/root/.cache/huggingface", None, "/root/.cache/huggingface"),
+        ("/app/data/", None, None),
+        ("/data", CONTAINER, None),
+        ("/app/node_modules", None, None),
+        ("./app.db:/app/app.db:rw", None, None),
+        ("./data:/app/data", None, None),
+        ("$(pwd)/data:/app/data", None, None),
+        ("./rows:/rows", CONTAINER, None),
+        ("./data:/data", CONTAINER, WARNING),
+        ("./weights:/weights", WARNING, WARNING),
+        ("./data:/app/data:ro", WARNING, WARNING),
+        ("./.env:/app/.env", WARNING, WARNING),
+        (f"./hub:{HUB}", None, Remedy(fetch=True)),
+        ("index:/index", CONTAINER, Remedy(volumes=("/index",))),
+        ("store:/root/.store", Remedy(volumes=("~/.store",)), Remedy(volumes=("/root/.store",))),
+        (f"hub:{HUB}", None, Remedy(volumes=(HUB,), fetch=True)),
         ("pip:/root/.cache/pip", None, None),
-        ("./.env:/app/.env", None, None),
+        ("code:/app/src", None, None),
     ],
 )
-def test_only_a_volume_with_data_is_suggested(volume, in_sandbox, in_container):
-    for has_container, path in ((False, in_sandbox), (True, in_container)):
-        line = unmounted("compose.yml", volume, "/app", FILES, in_container=has_container)
-        assert set(line.remedy.volumes) == {path} - {None}
+def test_only_a_named_volume_with_data_is_translated(volume, in_sandbox, in_container):
+    assert remedies(volume, in_container=False) == ([in_sandbox] if in_sandbox else [])
+    assert remedies(volume, in_container=True) == ([in_container] if in_container else [])
 
 
 @pytest.mark.parametrize(("path", "remains"), [("weights", False), ("/app/weights", False), ("data", True)])
 def test_a_volume_that_is_set_without_advice_ends_its_warning(path, remains):
-    stored = unmounted("compose.yml", "./weights:/app/weights", "/app", FILES, in_container=True).public
-    assert not stored.remedy.volumes
-    assert bool(unsupplied([stored], ModelConfig(volumes=(path,)))) == remains
+    (finding,) = unmounted("compose.yml", "./weights:/app/weights", "/app", FILES, in_container=True)
+    assert bool(unsupplied([finding.public], ModelConfig(volumes=(path,)))) == remains
 
 
 def test_the_warning_has_the_name_and_ends_with_either_spelling():
-    lines = [unmounted("Dockerfile", "/app/data", "/app", FILES, in_container=True)]
+    lines = list(unmounted("compose.yml", "rows:/app/data", "/app", FILES, in_container=True))
     assert "`idunno config rag --volume data`" in unsupplied(lines, ModelConfig(volumes=("other",)), "rag")[0].text
     for path in ("data", "/app/data"):
         assert not unsupplied(lines, ModelConfig(volumes=(path,)))
