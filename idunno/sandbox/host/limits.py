@@ -31,7 +31,7 @@ DISK_RESERVE: Final = 1024**3
 CACHE_MARGIN: Final = 2 * 1024**3
 """Caches leave this much more free than the file store does: they grow between two measurements."""
 DISK_QUOTA_MIN: Final = 16 * 1024**2
-"""A process may always write this many bytes."""
+"""A process may always add this many bytes."""
 CONTAINER_THREADS_MAX: Final = 2_048
 """Over all its processes. Podman has the same default. Each GPU adds as many, since engines have a
 process for each, with several pools of a thread for each core."""
@@ -71,6 +71,25 @@ class PrintMeter:
         return ""
 
 
+class DiskShare:
+    """How much of the disk one process's files may take. On a disk that is short of DISK_RESERVE,
+    only what it has added since then counts: its end would free nothing that must be kept."""
+
+    def __init__(self) -> None:
+        self._size_then: int | None = None  # when the disk became short
+
+    def allowed_bytes(self, size: int, free_bytes: int) -> int:
+        """Call it with each measurement."""
+        fitting = size + free_bytes - DISK_RESERVE
+        # The shortage does not end for the moment in which a process has emptied a file to write it
+        # again. A kill during that write would lose the file.
+        if fitting >= max(size, self._size_then or 0):
+            self._size_then = None
+        elif self._size_then is None:
+            self._size_then = size
+        return max(fitting, self._size_then or 0) + DISK_QUOTA_MIN
+
+
 class SizeLimit(str):
     """A reason to kill a process that a node with more memory or disk would not have."""
 
@@ -90,7 +109,7 @@ async def exceeded_limit(
     `volume`, only open files without a name count here. `caches`: those of its container."""
     loop = asyncio.get_running_loop()
     ticks, in_files, disk_due_s, is_stale = -1, 0, 0.0, True
-    container = Usage()
+    container, share = Usage(), DiskShare()
     while True:
         try:
             before, (ticks, resident, threads) = ticks, _usage(pid)
@@ -109,11 +128,11 @@ async def exceeded_limit(
                 in_files, stored, free = await asyncio.to_thread(_file_usage, pid, folder, volume)
             except OSError as error:
                 return f"its folder cannot be measured: {error.strerror}"
-            stored += container.stored_bytes - exempt_bytes()
-            quota = min(limits.disk_bytes, max(DISK_QUOTA_MIN, stored + free - DISK_RESERVE))
+            stored = max(0, stored + container.stored_bytes - exempt_bytes())
+            quota = min(limits.disk_bytes, share.allowed_bytes(stored, free))
             if stored > quota:
                 setting = f"{limits.disk_setting} in node.toml" if limits.disk_setting else "a fixed limit"
-                why = setting if quota == limits.disk_bytes else "the disk is nearly full"
+                why = setting if quota == limits.disk_bytes else "the disk is nearly full: free some space there"
                 if container.stored_bytes and quota == limits.disk_bytes:
                     why += "; for downloads, give it a folder with `idunno config --cache-dir`"
                 return SizeLimit(f"it wrote {megabytes(stored)} to the disk, and may write {megabytes(quota)} ({why})")
