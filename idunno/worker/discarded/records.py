@@ -41,9 +41,14 @@ class SetRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     taken: list[str] = []  # its paths that a volume has taken over
     is_gone: bool = False  # its files are deleted
     not_kept: str = ""  # why, unless a volume has all of them
-    has_data: bool = False  # it has files that a volume would keep, and none has them
+    has_data: bool | None = None  # it has files that a volume would keep, and none has them
     why_not_taken: str = ""  # why no volume has taken those
     home: str = ""  # the name of its folder in the sandbox
+
+    @property
+    def is_only_copy(self) -> bool:
+        """Whether data would be lost with it. Release 0.8.0 has stored no `has_data`."""
+        return bool(self.files) if self.has_data is None else self.has_data
 
 
 def guardian_of(version: ModelRecord) -> str:
@@ -71,20 +76,24 @@ class Room(NamedTuple):
 
 def excess(kept: Sequence[SetRecord], room: Room, now_ms: int, awaited: Container[str] = ()) -> dict[str, str]:
     """The names of the sets that must go, each with the reason. Only their age ends those that a
-    volume `awaited`."""
+    volume `awaited`. A short disk takes no data: it stops the processes that add to it instead."""
     going = {one.name: f"it was older than {DISCARDED_DAYS} days" for one in kept if now_ms - one.ended_ms > AGE_MAX_MS}
     ranked: list[tuple[int, SetRecord]] = []
     for sets in _by_model([one for one in kept if one.name not in going and one.name not in awaited]):
-        of_model = sorted(_ranked(sets), key=lambda pair: pair[0])
+        of_model = sorted(_ranked(sets), key=lambda pair: (pair[1].is_only_copy, pair[0]))
         going |= {one.name: f"a node keeps {SETS_MAX} sets of a deployment" for _, one in of_model[:-SETS_MAX]}
         ranked += of_model[-SETS_MAX:]
     above_bytes = sum(one.size for one in kept if one.name not in going) - room.bytes_max
     lacking_bytes = room.lacking_bytes - sum(one.size for one in kept if one.name in going)
-    for rank, one in sorted(ranked, key=lambda pair: (pair[0], -pair[1].size)):
-        if max(above_bytes, lacking_bytes) > 0 and (rank == _OTHER or one.size > DISCARDED_SMALL_BYTES):
-            too_many = f"the sets of its node may take {room.bytes_max / 1e9:g} GB (four times its sandbox_disk)"
-            going[one.name] = "the disk of its node was short" if lacking_bytes > 0 else too_many
-            above_bytes, lacking_bytes = above_bytes - one.size, lacking_bytes - one.size
+    for rank, one in sorted(ranked, key=lambda pair: (pair[1].is_only_copy, pair[0], -pair[1].size)):
+        is_protected = rank != _OTHER and one.size <= DISCARDED_SMALL_BYTES
+        if above_bytes > 0 and not (is_protected and one.is_only_copy):
+            going[one.name] = f"the sets of its node may take {room.bytes_max / 1e9:g} GB (four times its sandbox_disk)"
+        elif lacking_bytes > 0 and not (is_protected or one.is_only_copy):
+            going[one.name] = "the disk of its node was short"
+        else:
+            continue
+        above_bytes, lacking_bytes = above_bytes - one.size, lacking_bytes - one.size
     return going
 
 
@@ -107,6 +116,7 @@ def _by_model(records: Sequence[SetRecord]) -> list[list[SetRecord]]:
 
 
 def _ranked(sets: Sequence[SetRecord]) -> Iterator[tuple[int, SetRecord]]:
-    largest = max(sets, key=lambda one: one.data_bytes)
-    ranks = {sets[-1].name: _NEWEST, largest.name: _LARGEST, sets[0].name: _FIRST}
+    best = [one for one in sets if one.is_only_copy] or sets
+    largest = max(best, key=lambda one: one.data_bytes)
+    ranks = {best[-1].name: _NEWEST, largest.name: _LARGEST, best[0].name: _FIRST}
     return ((ranks.get(one.name, _OTHER), one) for one in sets)

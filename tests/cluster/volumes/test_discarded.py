@@ -54,23 +54,6 @@ def test_an_evicted_app_leaves_its_rows(tmp_path):
     evict(tmp_path)
 
 
-def test_a_short_disk_keeps_a_small_set_and_says_which_it_does_not_keep(tmp_path):
-    with serving_cluster(1) as cluster:
-        app = Forgetful(cluster, tmp_path)
-        app.deploy()
-        notes = app.add()
-        cluster.down()
-        cluster.configure(disk_reserve_bytes=10**15)
-        cluster.up()
-        app.call("fill/101")
-        assert "100 MB" in app.said("restart", app.name)
-        kept, lost = cluster.json("models", app.name)["discarded"]
-        assert (kept["is_kept"], lost["is_kept"]) == (True, False)
-        assert lost["not_kept"] in app.said("models", app.name)
-        assert not list(cluster.directory.glob("n1/discarded/*/files/*/large.bin"))
-        app.assert_rescued(notes)
-
-
 def test_rows_return_to_the_app_after_restarts_that_nobody_has_noticed(app, cluster):
     first = app.add(30)
     until(lambda: ("no-volume", "soon") in problems(cluster), "the problem")

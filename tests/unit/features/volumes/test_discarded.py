@@ -58,10 +58,19 @@ def test_a_crash_loop_pushes_out_neither_the_first_nor_the_largest_set(seed):
             assert sum(one.model == model for one in kept) <= SETS_MAX
 
 
-def test_a_short_disk_keeps_only_small_sets_and_one_that_a_volume_awaits():
-    sets = [made(0, DISCARDED_SMALL_BYTES), made(1), made(2, 3 * GB), made(3, GB), made(4, 2 * GB, "n")]
-    assert set(excess(sets, AMPLE._replace(lacking_bytes=99 * GB), 0, ["n4"])) == {"m1", "m2", "m3"}
-    assert set(excess(sets, AMPLE._replace(lacking_bytes=GB), 0)) == {"m1", "m3"}
+def test_a_short_disk_takes_no_data():
+    short = AMPLE._replace(lacking_bytes=99 * GB)
+    of_0_8_0, with_data, logs = made(0, GB), made(1, GB, has_data=True), made(2, GB, has_data=False)
+    assert set(excess([of_0_8_0, with_data, made(3, has_data=True), logs], short, 0)) == {"m2"}
+    assert not excess([logs], short, 0, ["m2"])
+    assert not excess([made(4, DISCARDED_SMALL_BYTES, has_data=False)], short, 0)
+
+
+def test_sets_without_data_go_first_for_every_bound():
+    logs = [made(number, has_data=False) for number in (0, 20, 21)]
+    data = [made(number, GB, has_data=True) for number in range(1, SETS_MAX + 1)]
+    assert set(excess([*logs, *data], AMPLE, 0)) == {"m0", "m20", "m21"}
+    assert set(excess([*logs, *data[:2]], Room(2 * GB), 0)) == {"m0", "m20", "m21"}
 
 
 def test_old_sets_go_and_their_records_later():
