@@ -28,6 +28,7 @@ from idunno.models.kinds import kind, upstream
 from idunno.models.requirements.python_choice import ANY_PYTHON, PythonChoice
 from idunno.models.requirements.stored import StoredRequirements
 from idunno.sandbox.host.environment import OWN_INTERPRETER
+from idunno.sandbox.host.limits import CACHE_MARGIN
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.scheduler.state.unconfined import is_trusted, refusal
@@ -48,7 +49,7 @@ from idunno.worker.environments.upstream_access import network_for, settings_fil
 from idunno.worker.environments.wheel_lists import Lists, LocalLists, StoredLists
 from idunno.worker.hosting.model_code import ModelCode, Provided, Unresolvable
 from idunno.worker.pythons.lent import is_onnx
-from idunno.worker.storage import stored_files
+from idunno.worker.storage import start_room, stored_files
 from idunno.worker.storage.model_files import is_fetched, is_of_image
 from idunno.worker.storage.stored_files import STORE_S, on_disk
 
@@ -84,7 +85,7 @@ class Environments(ModelCode):
         fetched: Callable[[], FetchedStore] | None = None,
         admit_container: Callable[[str, int], Awaitable[None]] | None = None,
     ) -> None:
-        self.unconfined = sandboxes.unconfined
+        self.unconfined, self._sandboxes = sandboxes.unconfined, sandboxes
         self._granted = GrantedNetwork(model_network, sandboxes.unlimited, variables)
         self.network_support = self._granted.support
         self._admit_container = admit_container
@@ -94,6 +95,15 @@ class Environments(ModelCode):
         self._provider = Provider(sandboxes, self._cache or Path(sandboxes.directory), limits, variables)
         self._images, self._fetched = images, fetched
         self._progress: WeakValueDictionary[tuple[str, int], Progress] = WeakValueDictionary()
+
+    async def check_start(self) -> None:
+        await on_disk(partial(start_room.check_start, self._sandboxes.directory))
+
+    async def check_stop_and_start(self, copied: str, *, has_caches: bool) -> None:
+        directory, limits = self._sandboxes.directory, self._sandboxes.limits
+        # With less, a start empties the caches, and their download is then stopped.
+        for_caches = (limits.store_floor_bytes + CACHE_MARGIN) // 2 if has_caches else 0
+        await on_disk(partial(start_room.check_stop_and_start, directory, Path(copied) if copied else None, for_caches))
 
     def progress(self, model: str, version: int) -> str:
         """The current step, followed by a line for each notice."""

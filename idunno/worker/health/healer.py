@@ -48,7 +48,7 @@ class Healer:
 
     def outdated(self) -> list[tuple[Key, str]]:
         """The versions that do not load with their current settings, and why."""
-        return [(host.key, without_lines(error)) for host in self._hosts() if (error := host.restarts.error)]
+        return [(host.key, without_lines(error)) for host in self._hosts() if (error := host.restarts.why_outdated)]
 
     async def check_for_ever(self) -> None:
         while True:

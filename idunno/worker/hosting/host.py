@@ -76,7 +76,9 @@ class ModelHost:
         self.cost, self.threads = version.cost, version.threads
         self.restarts = restarts = Restarts(assignment, settings, self.processes, self._replace)
         self.starter = starter = ProcessStarter(version, restarts, runners, loader.standby, local_path)
-        self.loads = loads = ProcessLoads(version, loader, starter, restarts, self._claim_cards)
+        self.loads = loads = ProcessLoads(
+            version, loader, starter, restarts, self._claim_cards, sources.code, local_path
+        )
         self.queue = ProcessQueue(version, loader, loads, lambda: self.processes_max)
         self._recovery = Recovery(version, loader, loads, restarts, self._let_go)
         self._replacer = Replacer(version, loader, loads, restarts, self.awake)

@@ -12,7 +12,9 @@ from functools import partial
 from idunno.base.errors import IdunnoError
 from idunno.models.hosted.devices import Cards, DeviceUse
 from idunno.models.hosted.stopping import WORK_S
+from idunno.models.kinds import kind
 from idunno.worker.hosting.loads import ModelLoader
+from idunno.worker.hosting.model_code import ModelCode
 from idunno.worker.hosting.restarts import Restarts
 from idunno.worker.hosting.starter import ProcessStarter
 from idunno.worker.hosting.version import HeldVersion
@@ -32,7 +34,10 @@ class ProcessLoads:
         starter: ProcessStarter,
         restarts: Restarts,
         claim_cards: Callable[[Process], Awaitable[Cards]],
+        code: ModelCode,
+        local_path: Callable[[str], str],
     ) -> None:
+        self._code, self._local_path = code, local_path
         self._version, self._key, self._processes, self._loader = version, version.key, version.processes, loader
         self._starter, self._restarts, self._claim_cards = starter, restarts, claim_cards
         self.device: DeviceUse | None = None  # what the last load on a GPU found
@@ -45,9 +50,19 @@ class ProcessLoads:
         is_running = any(one.state == "starting" for one in self._processes.records)
         return self._loader.now_ms() - self._began_ms if is_running else 0
 
+    async def check_stop_and_start(self) -> None:
+        """Call it before a process that serves is stopped for one of this version. Raises
+        DiskFailed if the disk could not take the new one."""
+        assignment, files, settings = self._version.assignment, self._version.files, self._restarts.settings
+        may_write = assignment.is_writable or self._restarts.volumes.is_needed(self._key)
+        has_copy = may_write and kind(assignment.runtime).runs_code and not assignment.needs.container
+        copied = self._local_path(files.folder) if has_copy else ""
+        await self._code.check_stop_and_start(copied, has_caches=settings.caches is not None)
+
     async def load(self, process: Process, *, is_private: bool = False, replaces: Process | None = None) -> None:
         """Load the model into a process whose memory is reserved. If this raises, that is gone."""
         try:
+            await self._code.check_start()
             await self._version.files.pin()
             await self._loader.admit(self._key, process)
             self._processes.start(process)

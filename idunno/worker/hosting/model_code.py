@@ -66,6 +66,13 @@ class ModelCode:
         """As `network`, for a version with ports. Its processes must end before the context."""
         return nullcontext()
 
+    async def check_start(self) -> None:
+        """Raises DiskFailed unless the disk can take a new process."""
+
+    async def check_stop_and_start(self, copied: str, *, has_caches: bool) -> None:
+        """As `check_start`, before a process is stopped for the new one. `copied`: the folder of
+        which that gets a copy, or ""."""
+
     def progress(self, model: str, version: int) -> str:
         """What is being done for the packages of the model; "": nothing."""
         return ""

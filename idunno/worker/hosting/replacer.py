@@ -98,5 +98,11 @@ class Replacer:
                 self._processes.retire(old, reasons.threads(self._threads.chosen))
 
     async def _stop_and_start(self, old: Process, reason: Reason) -> None:
-        if await self._processes.take_after_task(old, self._loader.wait_for_change):
-            await self._loads.replace_in_place(old, reason)
+        if not await self._processes.take_after_task(old, self._loader.wait_for_change):
+            return
+        try:
+            await self._loads.check_stop_and_start()
+        except BaseException:
+            self._processes.give_back(old)
+            raise
+        await self._loads.replace_in_place(old, reason)

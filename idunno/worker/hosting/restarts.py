@@ -7,6 +7,7 @@
 #         last values that worked. The new ones are tried again with backoff: a database may learn
 #         of a password after the cluster does. Not where each try is an outage.
 # Rule 3: That must not keep a port open whose grant has ended: such a process ends all the same.
+# Rule 4: While the disk could not take a new process, the old one stays, and new values wait.
 from __future__ import annotations
 
 import asyncio
@@ -23,11 +24,13 @@ from idunno.worker.hosting.volume_access import VolumeAccess
 from idunno.worker.processes import reasons
 from idunno.worker.processes.life_cycle import Process, ProcessTable
 from idunno.worker.processes.reasons import Reason
+from idunno.worker.storage.start_room import NoRoomToStart
 
 log = logging.getLogger("idunno.worker")
 
 RETRY_FIRST_S: Final = 10.0
 RETRY_MAX_S: Final = 600.0
+ROOM_CHECK_S: Final = 3.0
 
 
 class SettingsSource:
@@ -70,6 +73,7 @@ class Restarts:
         self.volumes = source.volumes
         self._working = Revision(None, ProcessSettings(ports=assignment.access.ports))
         self._failure: tuple[object, str] = None, ""  # a revision, and why it did not load
+        self._delay = ""  # as in rule 4
         self._hosts: tuple[str, ...] = ()
         self._changed = asyncio.Event()
         self.turn = asyncio.Lock()  # held while processes are replaced
@@ -90,6 +94,11 @@ class Restarts:
         """Why the model does not load with the current values; "" if that is not known."""
         revision, error = self._failure
         return error if error and revision == self._source.revision(self._key) else ""
+
+    @property
+    def why_outdated(self) -> str:
+        """Why a process keeps earlier values; "" if none does, or its replacement is under way."""
+        return self.error or (self._delay if self._outdated() is not None else "")
 
     @property
     def is_pending(self) -> bool:
@@ -117,6 +126,7 @@ class Restarts:
         self, process: Process, load: Callable[[ProcessSettings], Awaitable[None]], *, may_fall_back: bool
     ) -> None:
         """Let `load` start the process with the settings."""
+        self._delay = ""
         if self._is_healing and self.error and self._source.allows(self._key, self.settings):
             used = self._working
             await load(used.settings)
@@ -208,6 +218,11 @@ class Restarts:
                 if not (self.error and self.stops_first):
                     async with self.turn:
                         await self._replace(old, reasons.SETTINGS)
+            except NoRoomToStart as error:
+                self._delay = f"{error}; it then restarts by itself"
+                await self._processes.end(self._forbidden(), reasons.SETTINGS)
+                await asyncio.sleep(ROOM_CHECK_S)
+                continue
             except IdunnoError as error:
                 self._failure = revision, str(error)
             if self.error:

@@ -150,6 +150,8 @@ class VersionSetup:
     async def load(self, replay: PendingReplay | None) -> Process:
         """The first process that may serve, once the signature is stored. Raises IdunnoError."""
         key = self._version.key
+        if self._may_stop_another_version():
+            await self._loads.check_stop_and_start()
         process = await self._loader.reserve(key)
         displaces, began_ms = self._loader.displaces(key), self._loader.now_ms()
         try:
@@ -188,6 +190,11 @@ class VersionSetup:
                 "it loads again if the new one fails"
             )
         return f"{model} was stopped to make room, and has lost what it had in memory: see `idunno status`"
+
+    def _may_stop_another_version(self) -> bool:
+        key = self._version.key
+        has_another = any(other[0] == key[0] and other != key for other in self._loader.memory.resident)
+        return has_another and (self._restarts.stops_first or not self._loader.has_room_for(key))
 
     def _must_load(self) -> bool:
         """Another worker's load says nothing about this one's GPU."""

@@ -18,13 +18,15 @@ COPIED_BYTES_MAX: Final = 64 * 1024**2
 """The smallest files are copied up to this total, which adds about 50 ms to a load."""
 REQUIRED_BYTES_MAX: Final = 1024**3
 """The most that is copied for rule 2. A model that needs more keeps its read-only folder."""
+BLOCK_BYTES: Final = 4096
+"""What a file or folder may take beyond its size."""
 
 
 def make_copy(folder: Path, target: Path) -> bool:
     """Returns False, and makes nothing, if the copies are too large for the limit or the disk."""
     import shutil
 
-    sizes = {path: path.stat().st_size for path in folder.rglob("*") if path.is_file()}
+    sizes = _sizes(folder)
     copied = _to_copy(sizes)
     needed = sum(sizes[path] for path in copied)
     if needed > min(REQUIRED_BYTES_MAX, max(COPIED_BYTES_MAX, shutil.disk_usage(folder).free - DISK_RESERVE)):
@@ -37,6 +39,20 @@ def make_copy(folder: Path, target: Path) -> bool:
         else:
             destination.symlink_to(path)
     return True
+
+
+def room_for_copy(folder: Path) -> tuple[int, int]:
+    """The free bytes and inodes that `make_copy` needs."""
+    sizes = _sizes(folder)
+    needed = sum(sizes[path] for path in _to_copy(sizes))
+    if needed > REQUIRED_BYTES_MAX:
+        return 0, 0
+    inodes = len(sizes) + len({path.parent for path in sizes})
+    return needed + inodes * BLOCK_BYTES + (DISK_RESERVE if needed > COPIED_BYTES_MAX else 0), inodes
+
+
+def _sizes(folder: Path) -> dict[Path, int]:
+    return {path: path.stat().st_size for path in folder.rglob("*") if path.is_file()}
 
 
 def _to_copy(sizes: Mapping[Path, int]) -> set[Path]:

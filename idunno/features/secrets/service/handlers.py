@@ -180,8 +180,8 @@ class SecretService:
             where = f"{version.model} version {version.version} on {roster.name(self._node.id)}"
             if (host := self._host(version.model, version.version)) is None:
                 continue
-            if host.restarts.error:
-                failed.append(f"{where} keeps the earlier value: {one_line(host.restarts.error)}")
+            if why := host.restarts.why_outdated:
+                failed.append(f"{where} keeps the earlier value: {one_line(why)}")
             elif host.restarts.is_pending:
                 pending.append(where)
         if not is_forwarded(call):
