@@ -29,8 +29,8 @@ from idunno.client.serving.signatures import (
 from idunno.client.serving.stored import container_of
 from idunno.features.accuracy import cli as accuracy
 from idunno.features.canary import cli as canary
-from idunno.features.config.api import Setting
-from idunno.features.config.client import config_of
+from idunno.features.config.api import Setting, StoredConfig
+from idunno.features.config.client import config_of, stored_config
 from idunno.features.config.core import CONFIG
 from idunno.features.discarded.api import DiscardedReport
 from idunno.features.discarded.client.endings import report_of
@@ -79,7 +79,8 @@ def show_signature(model: str, *, as_toml: bool) -> None:
 
             text = write(found)
             return text, text
-        config = await config_of(cluster, found.model)
+        name = await stored_config(cluster, found.model)
+        config = name.config
         stored = await _stored(cluster, found)
         settings = (await cluster.config(found.model)).settings if config and stored else []
         found = msgspec.structs.replace(
@@ -100,7 +101,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         parts = await parts_of(cluster, found) if found.in_place or may_run_code else ModelParts()
         fetched, fetched_json = await _fetched(cluster, stored) if stored and may_run_code else ([], {})
         warnings = await sandbox_warnings(cluster, found.model, found.version) if may_run_code else []
-        sets = await report_of(cluster, found.model) if stored and (app or config.volumes) else DiscardedReport()
+        sets = await report_of(cluster, found.model) if stored and (app or name.has_volume) else DiscardedReport()
         warnings += map(Finding.plain, () if config.ephemeral else set_lines(found.model, sets))
         unopened: list[str] = []
         await warn_of_unopened_gpus(cluster, info, unopened.append)
@@ -113,9 +114,9 @@ def show_signature(model: str, *, as_toml: bool) -> None:
             *_settings(found.model, settings),
             *_container(container),
             *fetched,
-            *_processes(app),
+            *_processes(info, name, is_app=app is not None),
             *hints.thread_lines(parts.threads),
-            *footprints.lines(footprint, has_image=container is not None, has_volume=bool(config.volumes)),
+            *footprints.lines(footprint, has_image=container is not None, has_volume=name.has_volume),
             *life_cycle.end_lines(ended),
             *canary.lines(judged),
             *drift.lines(days),
@@ -128,6 +129,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         document = _json(found) | {"quality": days, "accuracy": scores and scores.document(), "canary": judged}
         document |= {"reason": why} if why else {}
         document |= {"config": config} if config else {}
+        document |= {"has_volume": name.has_volume}
         document |= {"sandbox_warnings": list(map(str, warnings))} if warnings else {}
         document |= {"discarded": sets.sets} if sets.sets else {}
         document |= urls.json_fields()
@@ -229,12 +231,14 @@ def _container_json(container: Container) -> dict[str, object]:
     return {name: getattr(container, name) for name in ("image", "architecture", "command", "port", "flags")}
 
 
-def _processes(app: ModelInfo | None) -> Iterator[str]:
-    if app is None:
+def _processes(info: ModelInfo, name: StoredConfig, *, is_app: bool) -> Iterator[str]:
+    if not (is_app or name.has_volume):
         return
-    nodes = ", ".join(worker.node for worker in app.workers if worker.state == "ready") or "no worker now"
+    nodes = ", ".join(worker.node for worker in info.workers if worker.state == "ready") or "no worker now"
     yield "processes"
-    if app.one_process:
+    if name.has_volume:
+        yield f"  one process, on {nodes}, since it keeps files in a volume: see `idunno volume show {info.model}`"
+    elif info.one_process:
         yield f"  one process, on {nodes}; {HOW_TO_REPLICATE}"
     else:
         yield f"  replicas, which share no memory or files, on {nodes}; for one process, see `idunno docs web-apps`"

@@ -146,8 +146,8 @@ async def _undeploy_steps(cluster: Client, deployed: Mapping[str, ModelInfo], ke
         stored = await cluster._call(STORED_MODEL, ByVersion(name))
         if stored.owner == me and await volumes_of(cluster, name):
             raise Conflict(
-                f"{name} is not in the file, but has a volume, which `apply` never deletes: add the model to the file, "
-                f"or run `idunno undeploy {name} --delete-volume`"
+                f"{name} is not in the file, but has files in a volume, which `apply` never deletes: add the model to "
+                f"the file, or run `idunno undeploy {name} --delete-volume`"
             )
         if stored.owner == me:
             planned.append(

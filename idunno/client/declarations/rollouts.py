@@ -12,6 +12,7 @@ REJECTIONS: Final = {
     "rollback": "was rolled back",
     "rule": "was rolled back by its rule",
     "replay": "was refused by its strict replay",
+    "files": "was rolled back when the serving version began to keep files",
 }
 
 

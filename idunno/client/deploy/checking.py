@@ -43,18 +43,19 @@ class Checked(NamedTuple):
     rule: CanaryRule | None
     provisions: Provisions
     earlier: Earlier | None = None
+    has_only_kept_files: bool = False  # as in StoredConfig
 
 
 async def check_request(client: Base, request: DeployRequest) -> Checked:
     """Raises InvalidArgument, NotFound, Conflict, PermissionDenied, OSError."""
     rule = await checked_rule(client, request.model, request.rollout.rule)
-    config = joined(await config_for_deploy(client, request.model), request.inherited)
+    name = await config_for_deploy(client, request.model)
+    config, is_kept = joined(name.config, request.inherited), name.has_only_kept_files
     if config.sleep_after:
         check_may_sleep(request.model, "the new version", request.needs.gpus, request.counts.minimum)
-    if config.volumes:
-        check_one_process(
-            request.model, request.counts, is_trial=request.rollout.is_trial, is_strict=request.rollout.strict
-        )
+    if name.has_volume:
+        is_trial, is_strict = request.rollout.is_trial, request.rollout.strict
+        check_one_process(request.model, request.counts, is_kept=is_kept, is_trial=is_trial, is_strict=is_strict)
     may_repeat = request.project.route or (request.choices.task and await choose_container(client, request))
     if (request.ports or config.network or config.links) and request.rollout.shadow and not may_repeat:
         raise InvalidArgument(
@@ -69,7 +70,7 @@ async def check_request(client: Base, request: DeployRequest) -> Checked:
         except InvalidArgument as error:
             raise Refusal.outside_container(Gain.GPU, str(error)) from None
     await machines.check(client, request.model, request.needs)
-    return Checked(rule, provisions, await _check_fetch(client, request))
+    return Checked(rule, provisions, await _check_fetch(client, request), is_kept)
 
 
 async def _check_fetch(client: Base, request: DeployRequest) -> Earlier | None:

@@ -78,6 +78,8 @@ async def plan_version(client: Base, request: DeployRequest, checked: Checked, s
     stored = {file.path for file in serving.files} if serving is not None else set()
     await asyncio.to_thread(check_hides_secrets, found, stored, spec.config)
     choice = replicas.choice_for(spec)
+    if checked.has_only_kept_files:
+        choice = replicas.with_kept_files(request.model, spec, choice)
     if serving is not None and serving.runtime == WEB and spec.runtime != WEB:
         warning = (
             f"warning: {request.model} is a web app, and becomes a model of kind {spec.runtime}, without its routes"

@@ -17,7 +17,8 @@ from idunno.client.connection.base import Base
 from idunno.client.engines.requests import Plan
 from idunno.client.files.files import read_file
 from idunno.client.serving.stored import other_owners, own_settings
-from idunno.features.config.client import config_of
+from idunno.features.config.client import stored_config
+from idunno.models.hosted.volumes import has_a_volume
 from idunno.models.kinds import WITHOUT_CODE, upstream
 from idunno.models.kinds.files import ENTRY
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion, StoredModel
@@ -64,13 +65,15 @@ async def pin(client: Base, plan: Plan, *, trust: bool | str | Sequence[str]) ->
         raise InvalidArgument(f"{plan.model} stands for servers that only the cluster may call: omit local=True")
     if stored.needs.container:
         raise InvalidArgument(f"{plan.model} runs in a container, which only the cluster starts: omit local=True")
-    config = await config_of(client, plan.model)
+    name = await stored_config(client, plan.model)
+    config = name.config
     if names := sorted({*stored.access.secret_names, *config.secrets}):
         raise InvalidArgument(
             f"{plan.model} has secrets ({some_of(names)}), which stay in the cluster: omit local=True"
         )
-    if config.volumes:
-        raise InvalidArgument(f"{plan.model} has a volume, which stays on its worker: omit local=True")
+    if name.has_volume:
+        has = has_a_volume(plan.model, is_kept=name.has_only_kept_files)
+        raise InvalidArgument(f"{has}, which stays on its worker: omit local=True")
     authors = stored.other_authors
     if pinned.kind not in WITHOUT_CODE and (config.env or stored.ceded or stored.own_settings):
         pinned = msgspec.structs.replace(pinned, variables=config.env | (await own_settings(client, stored)).env)

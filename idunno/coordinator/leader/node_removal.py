@@ -109,8 +109,8 @@ class Departures:
         return machine.roster.resolve(name).node
 
     def _volumes_of(self, node: NodeId) -> tuple[str, ...]:
-        """The deployments whose open volumes are on the node, even if it has been removed."""
-        return tuple(volume.model for volume in self._coordinator.machine.volumes.held_by(node) if volume.is_open)
+        """The deployments whose files are on the node, even if it has been removed."""
+        return tuple(volume.model for volume in self._coordinator.machine.volumes.held_by(node) if volume.is_written)
 
     async def _take_out(
         self, node: NodeId, request: str, actor: Actor, timeout_s: float, *, leave: bool, volumes: tuple[str, ...] = ()

@@ -28,8 +28,9 @@ from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.secrets import SecretRecord, holder_of, name_holder
 from idunno.coordinator.state_machine.volume_changes import (
-    check_first_path,
+    check_new_settings,
     confine_to_holder,
+    outlast_paths,
     set_takeover,
     with_volume,
 )
@@ -88,8 +89,7 @@ def _change(machine: MachineState, command: SetConfig, actor: Actor) -> Done:
     _check_links(machine, old, config, command.given, actor)
     _check_running(machine, old, config, overruled)
     _check_secrets_fit(machine, model, command.sealed, config)
-    if config.volumes and not old.config.volumes:
-        check_first_path(machine, model)
+    check_new_settings(machine, model, config)
     if config.sleep_after and not old.config.sleep_after:
         _check_versions_may_sleep(machine, model)
 
@@ -99,6 +99,7 @@ def _change(machine: MachineState, command: SetConfig, actor: Actor) -> Done:
         return Done()
     has_user_values = bool(config.for_code) and (is_by_user or old.is_by_user)
     cache_ids = {path: old.cache_ids.get(path) or machine.volumes.new_id(machine.now_ms) for path in config.cache_dirs}
+    outlast_paths(machine, model, config)
     machine.configs.put(ConfigRecord(model, config, claimed_by, has_user_values, awaited, cache_ids))
     for user in co_owners:
         machine.shares.share(MODEL, model, user)

@@ -121,7 +121,7 @@ def why_none(roster: Roster, version: Version) -> str:
 def why_volume_is_away(machine: MachineState, model: str) -> str:
     """Why the model cannot run until a user acts; "" if it has no volume, or that is in reach."""
     volume = machine.volumes.find(model)
-    if volume is None or not volume.is_open or (node := machine.holder_of(model)) is None:
+    if volume is None or not volume.is_written or (node := machine.holder_of(model)) is None:
         return ""
     holder, restore = machine.roster.find(node), f"`idunno volume restore {model}` starts from a copy"
     if holder is None:

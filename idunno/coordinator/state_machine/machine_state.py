@@ -34,7 +34,7 @@ from idunno.coordinator.state_machine.state.registry import Registry
 from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.coordinator.state_machine.state.secrets import SecretTable
 from idunno.coordinator.state_machine.state.shares import PREFIXES_SINCE, Shares
-from idunno.models.hosted.config import NO_CONFIG
+from idunno.models.hosted.config import NO_CONFIG, uses_volume
 from idunno.models.hosted.replication import SINGLE
 from idunno.models.hosted.volumes import KEEPS_SINCE, is_stateful
 from idunno.models.signature import SIGNATURES
@@ -154,7 +154,11 @@ class MachineState:
     def has_volume(self, model: str) -> bool:
         """Whether the name's processes use a volume, for declared paths or kept files."""
         config, volume = self.configs.of(model), self.volumes.find(model)
-        return bool(config.volumes) or (volume is not None and volume.keeps and not config.ephemeral)
+        return uses_volume(config, keeps=volume is not None and volume.keeps)
+
+    def has_only_kept_files(self, model: str) -> bool:
+        """Whether the name has a volume without any declared path."""
+        return self.has_volume(model) and not self.configs.of(model).volumes
 
     def may_keep(self, record: ModelRecord) -> bool:
         """Whether the files that the version writes are kept. Only its worker can tell an engine,

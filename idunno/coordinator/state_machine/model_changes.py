@@ -37,7 +37,7 @@ from idunno.coordinator.state_machine.volume_changes import (
 )
 from idunno.models.hosted.config import CONFIG_SINCE
 from idunno.models.hosted.replication import WorkerCounts, check_may_sleep
-from idunno.models.hosted.volumes import check_one_process
+from idunno.models.hosted.volumes import check_one_process, has_a_volume, volume_conflict
 from idunno.wire.calls import Actor, Role
 
 
@@ -198,7 +198,8 @@ def _give_up_volume(machine: MachineState, command: c.Undeploy) -> None:
         return
     if not command.delete_volume:
         raise Conflict(
-            f"{volume.model} has a volume, whose files would be deleted: save them with `idunno volume get "
+            f"{has_a_volume(volume.model, is_kept=volume.keeps)}, and an undeploy would delete all that is in it: "
+            "save that with `idunno volume get "
             f"{volume.model} FOLDER`, and run `idunno undeploy {volume.model} --delete-volume` (0.6.0 or later)"
         )
     remove_volume(machine, volume)
@@ -312,7 +313,8 @@ def _set_reference(machine: MachineState, command: c.SetReference, caller: Calle
 
 def _configure(machine: MachineState, command: c.Configure, caller: Caller) -> Done:
     if machine.has_volume(command.model):
-        check_one_process(command.model, WorkerCounts(command.workers_wanted, command.workers_min, command.workers_max))
+        counts = WorkerCounts(command.workers_wanted, command.workers_min, command.workers_max)
+        check_one_process(command.model, counts, is_kept=machine.has_only_kept_files(command.model))
     check_sleep_allows(machine, command.model, 0, command.workers_min, "this change")
 
     def configure() -> Done:
@@ -459,7 +461,8 @@ def _check_pinnable(machine: MachineState, model: str, version: int) -> None:
         kept = ", ".join(map(str, sorted(one.version for one in machine.registry.versions(model))))
         raise NotFound(f"model {model} has no version {version}: it has {kept}")
     if record.configured.has_volume:
-        raise Conflict(f"{model} has a volume, so only its serving version runs: name it without a version")
+        is_kept = machine.has_only_kept_files(model)
+        raise volume_conflict(model, "so only its serving version runs", "name it without a version", is_kept=is_kept)
     check_version_may_sleep(machine, model, version)
     if record is serving and record.before == NEVER_SERVED:  # the next deploy would replace it
         raise Conflict(f"version {version} of model {model} is {record.state}: wait until it is deployed")

@@ -1,7 +1,7 @@
 """The handlers for volumes (decision 94). The rules of machine.py apply.
 
 Rule 1: While a name has paths or kept files, only its holder is a worker of any of its versions.
-Rule 2: An open volume gets another holder only by a release or a restore.
+Rule 2: A volume that may be written gets another holder only by a release or a restore.
 Rule 3: Only the serving version is in use, and one that is about to replace it.
 """
 
@@ -24,8 +24,17 @@ from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelR
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.volumes import VolumeCopy, VolumeRecord
 from idunno.coordinator.state_machine.state.registry import ERROR_MAX
-from idunno.models.hosted.replication import WorkerCounts
-from idunno.models.hosted.volumes import HISTORY_SINCE, check_one_process, stateless_refusal
+from idunno.models.hosted.config import ModelConfig, uses_volume
+from idunno.models.hosted.replication import SINGLE, WorkerCounts
+from idunno.models.hosted.volumes import (
+    HISTORY_SINCE,
+    KEEPS_SINCE,
+    check_one_process,
+    has_a_volume,
+    is_stateful,
+    stateless_conflict,
+)
+from idunno.models.hosted.web import WEB
 
 NAMES_SLICE: Final = 1_000
 
@@ -33,7 +42,7 @@ NAMES_SLICE: Final = 1_000
 # -- one version at a time -------------------------------------------------------------------------
 
 
-def check_first_path(machine: MachineState, model: str) -> None:
+def _check_first_use(machine: MachineState, model: str) -> None:
     """Raises Conflict if the name cannot get a volume now, because of rule 3."""
     refusal = f"with a volume, {model} can run only one version"
     if machine.registry.rollout(model) is not None:
@@ -48,7 +57,10 @@ def check_next_version(machine: MachineState, command: Deploy) -> None:
     """Raises Conflict."""
     if machine.has_volume(command.model):
         counts = WorkerCounts(command.workers_wanted, command.workers_min, command.workers_max)
-        check_one_process(command.model, counts, is_trial=command.trial is not None, is_strict=command.strict)
+        is_kept, is_trial = machine.has_only_kept_files(command.model), command.trial is not None
+        check_one_process(command.model, counts, is_kept=is_kept, is_trial=is_trial, is_strict=command.strict)
+        if is_kept and command.runtime == WEB and not is_stateful(WEB, command.replication, counts):
+            raise stateless_conflict(command.model)
         check_no_jobs(machine, command.model)
         check_no_replacement(machine.volumes.find(command.model))
 
@@ -58,9 +70,39 @@ def check_no_jobs(machine: MachineState, model: str) -> None:
     serving = machine.registry.find(model)
     if serving is not None and serving.configured.has_volume and machine.ledger.needs(model, serving.version):
         raise Conflict(
-            f"{model} has a volume, so no other version can start while jobs use version {serving.version}: "
-            "wait for them, or cancel them; see `idunno jobs`"
+            f"{has_a_volume(model, is_kept=machine.has_only_kept_files(model))}, so no other version can start "
+            f"while jobs use version {serving.version}: wait for them, or cancel them; see `idunno jobs`"
         )
+
+
+# -- changes of settings ---------------------------------------------------------------------------
+
+
+def check_new_settings(machine: MachineState, model: str, config: ModelConfig) -> None:
+    """Raises Conflict."""
+    if not uses_volume(config, keeps=_keeps_with(machine, model, config)):
+        return
+    check_one_process(model, config.counts, is_kept=not config.volumes)
+    if not machine.has_volume(model):
+        _check_first_use(machine, model)
+
+
+def outlast_paths(machine: MachineState, model: str, config: ModelConfig) -> None:
+    """Call this before the name gets these settings."""
+    if _keeps_with(machine, model, config):
+        machine.volumes.put(replace(machine.volumes.get(model), keeps=True))
+
+
+def _keeps_with(machine: MachineState, model: str, config: ModelConfig) -> bool:
+    """The volume's `keeps` after a change to these settings. A volume for declared paths also has
+    the kept files outside them, which must not end with the last path."""
+    volume, serving = machine.volumes.find(model), machine.registry.find(model)
+    if volume is not None and volume.keeps:
+        return True
+    if volume is None or serving is None or config.ephemeral or machine.roster.machine_version < KEEPS_SINCE:
+        return False
+    loses_last_path = bool(machine.configs.of(model).volumes) and not config.volumes
+    return loses_last_path and is_stateful(serving.runtime, SINGLE, config.counts)
 
 
 # -- placement -------------------------------------------------------------------------------------
@@ -93,6 +135,8 @@ def confine_to_holder(machine: MachineState, model: str) -> None:
 def set_takeover(machine: MachineState, model: str, takeover: Takeover | None) -> None:
     """For paths that are added. A volume without a holder gets the node that has their files."""
     volume = machine.volumes.find(model)
+    if volume is not None and volume.is_written and not volume.is_open:
+        return  # it still waits for its first kept files, and the new paths get theirs from those
     is_present = takeover is not None and takeover.node in machine.roster.present_nodes()
     if takeover is not None and is_present and (volume is None or volume.holder is None):
         volume = volume or VolumeRecord(model, machine.volumes.new_id(machine.now_ms))
@@ -109,12 +153,15 @@ def _first_worker(machine: MachineState, model: str) -> NodeId | None:
 
 
 def _unassign_others(machine: MachineState, model: str) -> None:
-    if not machine.has_volume(model):
-        return
-    holder, why = machine.holder_of(model), "it does not hold the volume"
+    if machine.has_volume(model):
+        _unassign_all(machine, model, but=machine.holder_of(model))
+
+
+def _unassign_all(machine: MachineState, model: str, *, but: NodeId | None = None) -> None:
+    why = "it does not hold the volume"
     for version in machine.registry.versions(model):
         for worker in version.workers:
-            if worker.node != holder:
+            if worker.node != but:
                 machine.registry.unassign(model, version.version, worker.node, why, machine.roster.name)
 
 
@@ -231,7 +278,7 @@ def _restart_deploy(machine: MachineState, model: str, holder: NodeId) -> None:
         stays = any(worker.node == holder for worker in pending.workers)
         pending = replace(pending, workers=(WorkerRecord(holder, "assigned", machine.now_ms),) if stays else ())
     else:
-        failure = f"{machine.roster.name(holder)}: {stateless_refusal(model)}"
+        failure = f"{machine.roster.name(holder)}: {stateless_conflict(model)}"
         pending = replace(pending, workers=(), failures=(failure,), failure_is_final=True)
     machine.registry.put(pending, machine.roster.name)
 
@@ -302,7 +349,7 @@ def _check_copy(machine: MachineState, volume: VolumeRecord, copy: VolumeCopy) -
 def check_removal(machine: MachineState, node: NodeId) -> None:
     """A volume may have reached the node while it was leaving. Raises Conflict."""
     for volume in machine.volumes.held_by(node):
-        if volume.is_open and node in machine.roster.present_nodes():
+        if volume.is_written and node in machine.roster.present_nodes():
             name = volume.holder_name
             raise Conflict(f"{name} is running, and holds the volume of {volume.model}: `idunno leave {name}` moves it")
 
@@ -314,8 +361,13 @@ def _move(machine: MachineState, command: v.MoveVolume, caller: Caller) -> Done:
     if target == volume.holder:
         return store(machine, _called_off(volume, ""))
     check_no_replacement(volume)
-    if not volume.is_open:  # nothing was written in this epoch
+    if not volume.is_written:
         return _change_holder(machine, volume, target, volume.source)
+    if not volume.is_open:
+        raise Conflict(
+            f"{volume.holder_name} has the first files of {volume.model}, but has not opened its volume yet: "
+            f"try again, or see `idunno volume show {volume.model}`"
+        )
     return store(machine, replace(volume, target=target, must_release=False, move_error=""))
 
 
@@ -353,7 +405,7 @@ def check_restore(machine: MachineState, volume: VolumeRecord, number: int) -> V
     """Returns that copy, or for 0 the one that is closest to the lost files. Raises Conflict,
     NotFound."""
     model, holder = volume.model, volume.holder_name
-    if volume.is_open and not volume.is_missing and not machine.is_lost(volume):
+    if volume.is_written and not volume.is_missing and not machine.is_lost(volume):
         raise Conflict(
             f"{holder} holds the volume of {model}, and may have newer files than any copy: "
             f"if that machine is lost for good, let an admin run `idunno remove {holder}` first"
@@ -394,7 +446,10 @@ def _delete_copy(machine: MachineState, command: v.DeleteCopy, caller: Caller) -
 
 def _delete(machine: MachineState, command: v.DeleteVolume, caller: Caller) -> Done:
     def delete() -> Done:
-        remove_volume(machine, machine.volumes.get(command.model))
+        volume = machine.volumes.get(command.model)
+        if machine.has_volume(command.model):  # its process has the files
+            _unassign_all(machine, command.model)
+        remove_volume(machine, volume)
         _mark_versions(machine, command.model)
         _start_again(machine, command.model)
         return Done()

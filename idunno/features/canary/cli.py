@@ -32,6 +32,9 @@ def lines(report: CanaryReport | None) -> Iterator[str]:
     from idunno.features.canary.core.rules import text_of
 
     when = f" on {report.decided[:10]} at {report.decided[11:19]} UTC" if report.decided else ""
-    yield f"canary rule for version {report.version} against version {report.stable}: {text_of(report.rule)}"
+    if report.by_rule:
+        yield f"canary rule for version {report.version} against version {report.stable}: {text_of(report.rule)}"
+    else:
+        yield f"rollout of version {report.version}"
     yield f"  {report.state}{when}: {report.reason}"
     yield from (f"  {check.name:<8}  {check.result:<6}  {check.text}" for check in report.checks)

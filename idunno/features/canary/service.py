@@ -26,13 +26,14 @@ from idunno.features.accuracy.api import ACCURACY, GetAccuracy
 from idunno.features.canary.core import evidence, rules
 from idunno.features.canary.core.evidence import Evidence
 from idunno.features.canary.core.pairs import Sample, merged
-from idunno.features.canary.core.verdict import PROMOTED, UNDECIDED, verdict
+from idunno.features.canary.core.verdict import PROMOTED, ROLLED_BACK, UNDECIDED, verdict
 from idunno.features.health.service.exchange import why_unhealthy
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.canary import (
     CANARY,
     CanaryCheck,
     CanaryReport,
+    CanaryRule,
     FoundCanary,
     GetCanary,
     decode_rule,
@@ -69,7 +70,7 @@ class CanaryService:
             if report.state != UNDECIDED:
                 report = replace(report, state=UNDECIDED, reason=f"it is about to be {report.state}")
         elif decision is not None:
-            report = _decided(decision)
+            report = _decided(model, decision)
         else:
             return FoundCanary(None)
         return FoundCanary(report if reading.owns(machine, call.actor, model) else _public(report))
@@ -151,8 +152,8 @@ class CanaryService:
 
 
 def rolled_back(registry: Registry) -> list[tuple[CanaryReport, float]]:
-    """The rollbacks by rules that no deploy has followed, each with its Unix time."""
-    return [(_decided(decision), decision.at_ms / 1000) for decision in registry.rolled_back()]
+    """The automatic rollbacks that no deploy has followed, each with its Unix time."""
+    return [(_decided(model, decision), decision.at_ms / 1000) for model, decision in registry.rolled_back()]
 
 
 def _public(report: CanaryReport) -> CanaryReport:
@@ -162,8 +163,15 @@ def _public(report: CanaryReport) -> CanaryReport:
     return replace(report, checks=checks)
 
 
-def _decided(decision: Decision) -> CanaryReport:
-    return msgspec.msgpack.decode(decision.report, type=CanaryReport)
+def _decided(model: str, decision: Decision) -> CanaryReport:
+    if not decision.writer:
+        return msgspec.msgpack.decode(decision.report, type=CanaryReport)
+    reason = (
+        f"version {decision.writer} has written files, which are kept, so {model} has only one process: deploy the new "
+        f"version without a canary or shadow, or run `idunno config {model} --ephemeral` if the files need not last"
+    )
+    versions, when = (decision.version, decision.writer), iso_time(decision.at_ms)
+    return CanaryReport(model, *versions, CanaryRule(), ROLLED_BACK, reason, [], when, by_rule=False)
 
 
 def _report(machine: ClusterStateMachine, model: str, rollout: Rollout, known: Evidence, now_ms: int) -> CanaryReport:

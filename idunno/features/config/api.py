@@ -38,10 +38,15 @@ class StoredConfig(msgspec.Struct, frozen=True):
     fields: dict[str, Any] = {}  # of a ModelConfig, to which later releases may add some
     replaced_secrets: list[str] = []  # those of a handed-over serving version that have the values of the name
     is_stopped: bool = False
+    has_only_kept_files: bool = False  # it has a volume without any declared path
 
     @property
     def config(self) -> ModelConfig:
         return msgspec.convert({name: value for name, value in self.fields.items() if name in KEYS}, ModelConfig)
+
+    @property
+    def has_volume(self) -> bool:
+        return self.has_only_kept_files or bool(self.config.volumes)
 
 
 class ChangeConfig(msgspec.Struct, frozen=True):

@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.replication import FREE, SINGLE, WorkerCounts, is_one_process
+from idunno.models.hosted.volumes import stateless_conflict
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds.launch import Launch
 from idunno.planner.runs.spec import RunSpec
@@ -13,6 +14,7 @@ from idunno.scheduler.api.applications import StoredModel
 
 HOW_TO_REPLICATE: Final = "if it keeps no state in memory or files, deploy it with `--workers N` for replicas"
 REPLICATED: Final = "the app gets replicas, which share no memory or files"
+_ONE_PROCESS: Final = "it gets one process, because of {}; requests wait while that starts"
 ONE_IN_COMMAND: Final = "its command asks for one worker"
 
 
@@ -69,16 +71,19 @@ def choice_for(spec: RunSpec) -> Choice:
     """The choice for a model of any kind."""
     if spec.config.volumes:
         replication = SINGLE if spec.runtime == WEB else FREE
-        return Choice(
-            replication,
-            spec.flags.counts,
-            "it gets one process, because of its volume; requests wait while that starts",
-        )
+        return Choice(replication, spec.flags.counts, _ONE_PROCESS.format("its volume"))
     if spec.runtime != WEB:
         return Choice(FREE, spec.flags.counts)
     command = "" if any(spec.flags.counts) else "config "
     choice = choose(spec.launch, spec.processes, spec.counts, command=command)
     return choice._replace(counts=spec.flags.counts)
+
+
+def with_kept_files(model: str, spec: RunSpec, choice: Choice) -> Choice:
+    """That choice, for a name with kept files. Raises Conflict if the version is stateless."""
+    if spec.processes > 1 or (spec.runtime == WEB and choice.replication == FREE):
+        raise stateless_conflict(model)
+    return choice._replace(note=_ONE_PROCESS.format("the files that it keeps"))
 
 
 def counts_of(stored: StoredModel) -> WorkerCounts:

@@ -167,7 +167,7 @@ async def _check_trainable(client: Base, model: str) -> None:
     scheduler would do so only after the training. Raises Conflict, PermissionDenied."""
     from idunno.scheduler.api.applications import STORED_MODEL, ByVersion  # it would slow every command
 
-    has_access = (await config_for_deploy(client, model)).has_access
+    has_access = (await config_for_deploy(client, model)).config.has_access
     with suppress(NotFound):  # the name is new, or its rollout has just ended
         stored = await client._call(STORED_MODEL, ByVersion(model))
         has_access |= bool(stored.access)

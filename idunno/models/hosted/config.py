@@ -164,6 +164,11 @@ def entries(config: ModelConfig) -> dict[str, str]:
     return found
 
 
+def uses_volume(config: ModelConfig, *, keeps: bool) -> bool:
+    """Whether a name with these settings has a volume. `keeps`: as in VolumeRecord."""
+    return bool(config.volumes) or (keeps and not config.ephemeral)
+
+
 def keeps_files(config: ModelConfig) -> bool:
     """Whether a version may find files that an earlier one has written."""
     return bool(config.cache_dirs or config.volumes)

@@ -118,24 +118,34 @@ def is_stateful(runtime: str, replication: str, counts: WorkerCounts) -> bool:
     return runtime == _MODEL_PY and not counts.ask_for_several
 
 
-def ways_out(model: str) -> str:
-    """How a name with kept files gets rid of its volume."""
-    return (
-        f"if the files need not last, run `idunno config {model} --ephemeral`; "
-        f"if it writes none any more, `idunno volume delete {model}` deletes them"
+def has_a_volume(model: str, *, is_kept: bool) -> str:
+    """The start of a refusal. `is_kept`: it has no declared path, so its owner may not know."""
+    return f"{model} has a volume" + " for the files that it has written" * is_kept
+
+
+def volume_conflict(model: str, consequence: str, remedy: str, *, is_kept: bool) -> Conflict:
+    """The refusal of something that a volume rules out. `is_kept`: as in `has_a_volume`."""
+    ways_out = (
+        f". If those files need not last, run `idunno config {model} --ephemeral`; "
+        f"if it no longer writes any, `idunno volume delete {model}` deletes them"
     )
+    return Conflict(f"{has_a_volume(model, is_kept=is_kept)}, {consequence}: {remedy}" + ways_out * is_kept)
 
 
-def stateless_refusal(model: str) -> str:
-    return f"{model} keeps the files that it has written, but this version would run without them: {ways_out(model)}"
+def stateless_conflict(model: str) -> Conflict:
+    """For a version that is declared stateless, of a name with kept files."""
+    remedy = "deploy it without `--route`, several workers, and `processes` above 1 in model.toml"
+    return volume_conflict(model, "which a stateless version would lack", remedy, is_kept=True)
 
 
-def check_one_process(model: str, counts: WorkerCounts, *, is_trial: bool = False, is_strict: bool = False) -> None:
+def check_one_process(
+    model: str, counts: WorkerCounts, *, is_kept: bool, is_trial: bool = False, is_strict: bool = False
+) -> None:
     """Raises Conflict for what a version with a volume cannot have."""
-    refusal = f"{model} has a volume, and so only one process"
     if is_trial:
-        raise Conflict(f"{refusal}: deploy it without a canary or shadow, or try the version under another name")
+        remedy = "deploy it without a canary or shadow, or try the version under another name"
+        raise volume_conflict(model, "and so only one process", remedy, is_kept=is_kept)
     if counts.ask_for_several:
-        raise Conflict(f"{refusal}: leave out the counts of workers")
+        raise volume_conflict(model, "and so only one process", "leave out the counts of workers", is_kept=is_kept)
     if is_strict:
-        raise Conflict(f"{model} has a volume, to which a replay would write: deploy it without `--strict`")
+        raise volume_conflict(model, "to which a replay would write", "deploy it without `--strict`", is_kept=is_kept)

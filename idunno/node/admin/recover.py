@@ -224,7 +224,7 @@ async def _report(
         blocks_unnamed=sum(block not in machine.references for block in held),
         users=[user.name for user in machine.roster.users() if user.fingerprint],
         owners=[user.name for user in reserved_owners(machine)],
-        volumes_gone=[one.model for one in machine.volumes.records() if one.is_open and one.holder not in given],
+        volumes_gone=[one.model for one in machine.volumes.records() if one.is_written and one.holder not in given],
     )
 
 

@@ -252,7 +252,7 @@ def _broken(application: BrokenApplication) -> Attention:
 
 def _rolled_back(report: CanaryReport, since: float) -> Attention:
     name = report.model
-    title = f"Version {report.version} of {name} was rolled back by its rule"
+    title = f"Version {report.version} of {name} was rolled back" + " by its rule" * report.by_rule
     why = f"{sentence(report.reason)} Version {report.stable} took over its requests."
     return Attention("soon", title, why, f"idunno models {name}", model=name, since=since, kind="rollback")
 

@@ -62,6 +62,7 @@ class CanaryReport(msgspec.Struct, AsDataclass, frozen=True):
     reason: str
     checks: list[CanaryCheck]
     decided: str | None = None  # when
+    by_rule: bool = True  # False: the stable version has begun to keep files, and `rule` means nothing
 
 
 class GetCanary(msgspec.Struct, frozen=True):

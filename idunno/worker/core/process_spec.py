@@ -36,7 +36,10 @@ class ProcessSettings:
     memory_bytes: int = 0  # 0: only the node's limit applies
     health: str = ""  # as in ModelConfig
     volumes: tuple[str, ...] = ()  # the same
-    hosts: tuple[str, ...] = field(default=(), compare=False)  # the same; a change replaces no process
+    # Whether the name had a volume when these were read. Its first kept file replaces no process.
+    keeps: bool = field(default=False, compare=False)
+    is_ephemeral: bool = False  # the name has a volume, in use or not, whose kept files it does not get
+    hosts: tuple[str, ...] = field(default=(), compare=False)  # as in ModelConfig; a change replaces no process
     served_at: tuple[str, ...] = field(default=(), compare=False)  # as in link_advice.Caller
     timeouts: TimeoutSettings = NO_TIMEOUTS
     links: tuple[Link, ...] = ()  # only a container has any
@@ -46,7 +49,7 @@ class ProcessSettings:
     @property
     def has_effects(self) -> bool:
         """Whether a process shares state with others, in a server or a volume."""
-        return bool(self.ports or self.links or self.volumes)
+        return bool(self.ports or self.links or self.volumes or self.keeps)
 
 
 NO_SETTINGS: Final = ProcessSettings()

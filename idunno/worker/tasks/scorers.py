@@ -83,7 +83,8 @@ class OneModel:
             count = await session.count(file, self._lease.rules)
             rows_max = min(count.queries, CALL_QUERIES)
             has_fixed_size = count.whole_rows or self._api in GENERATING or host.version.is_stepwise
-            may_probe = not has_fixed_size and not host.restarts.settings.volumes  # each row may write
+            has_volume = host.restarts.volumes.is_needed(host.key)
+            may_probe = not has_fixed_size and not has_volume  # each row may write
             if may_probe and host.cost.needs_probe(count.queries):
                 with suppress(ModelFailed):  # the tasks report it
                     for rows in probe.sizes(rows_max):
@@ -93,7 +94,8 @@ class OneModel:
                     host.cost.probed_rows = rows_max
                 host.cost.start_from(probe)
             # With network access, each further request may have an effect, or a price.
-            if host.signature is not None and host.signature.route and not host.restarts.settings.has_effects:
+            has_effects = has_volume or host.restarts.settings.has_effects
+            if host.signature is not None and host.signature.route and not has_effects:
                 count = await self._with_note_on_outputs(session, file, count, fetch)
         return plan_report(self._state, count, host.cost.estimate, host.cost.row_bytes)
 

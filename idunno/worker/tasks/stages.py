@@ -93,7 +93,7 @@ class Stages:
         assert all(signatures), "a model that serves has one"
         self._signatures = [replace(one, labels=column_labels(one)) for one in signatures if one]  # as in a gateway
         # Then each row may write, so none runs only to be timed.
-        self._has_volume = any(state.host(*step.key).restarts.settings.volumes for step in pipeline.steps)
+        self._has_volume = any(state.host(*step.key).restarts.volumes.is_needed(step.key) for step in pipeline.steps)
         self._is_whole = False  # the task's rows may affect each other
         self._whole_rows = 0  # as in PlanDone, by the models that were counted so far
 

@@ -194,11 +194,11 @@ class Registry:
         entry = self._models.get(model)
         return entry.history if entry is not None else ()
 
-    def rolled_back(self) -> Iterator[Decision]:
-        """The decisions that have rolled back the newest version of a model."""
-        for entry in self._models.values():
+    def rolled_back(self) -> Iterator[tuple[str, Decision]]:
+        """The decisions that have rolled back the newest version of a model, with its name."""
+        for model, entry in self._models.items():
             if entry.decision is not None and not entry.decision.promoted and entry.decision.version == entry.last:
-                yield entry.decision
+                yield model, entry.decision
 
     def all_versions(self) -> Iterator[ModelRecord]:
         return (record for entry in self._models.values() for record in entry.versions())

@@ -14,12 +14,12 @@ async def stored_config(client: Base, model: str) -> StoredConfig:
     return await client._call(GET_CONFIG, ByModel(model))
 
 
-async def config_for_deploy(client: Base, model: str) -> ModelConfig:
-    """As `config_of`. Raises ModelStopped."""
+async def config_for_deploy(client: Base, model: str) -> StoredConfig:
+    """As `stored_config`. Raises ModelStopped."""
     stored = await stored_config(client, model)
     if stored.is_stopped:
         raise stopped_error(model)
-    return stored.config
+    return stored
 
 
 async def config_of(client: Base, model: str) -> ModelConfig:

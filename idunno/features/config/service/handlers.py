@@ -47,7 +47,8 @@ class ConfigService:
         copies = {one.sealed for one in machine.secrets.of_version(serving)} if serving and serving.custody else set()
         replaced = [one.name for one in machine.secrets.of_name(model, config) if one.sealed in copies]
         owner, is_stopped = owner_of(machine, MODEL, model), machine.registry.is_stopped(model)
-        return api.StoredConfig(owner, msgspec.to_builtins(config), replaced, is_stopped)
+        fields = msgspec.to_builtins(config)
+        return api.StoredConfig(owner, fields, replaced, is_stopped, machine.has_only_kept_files(model))
 
     async def _set(self, call: Call[api.ChangeConfig]) -> api.ConfigChanged:
         machine, change = await self._node.cluster.read(left_s(call)), call.request

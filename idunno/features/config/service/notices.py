@@ -20,6 +20,7 @@ from idunno.models.hosted.config import ModelConfig, entries, without
 from idunno.models.hosted.link_advice import unused_links
 from idunno.models.hosted.links import links_in
 from idunno.models.hosted.variables import READ_AT_START
+from idunno.models.hosted.volumes import KEEPS_SINCE
 from idunno.models.hosted.web import WEB
 from idunno.scheduler.state.unconfined import runs_code
 
@@ -53,7 +54,7 @@ def notices(
                 f"version {serving.version} was deployed without a network, so a job may still repeat and alter rows "
                 "to check its batching: deploy it again if it writes anything"
             )
-        warnings += _unset_paths(serving, before, machine.configs.of(model))
+        warnings += _unused_files(machine, model, before)
         if _has_one_replica(machine, serving) and (has_new_secret or restarts(before, machine.configs.of(model))):
             warnings.append(f"an outage of {model} begins: its only replica stops, and loads again on its GPU")
         notes += _replicas(serving, before, machine.configs.of(model))
@@ -70,7 +71,7 @@ def notices(
             f"with a volume, {model} has one process, and is down while its worker is: see `idunno docs volumes`"
         )
     warnings += map(folder_advice, filter(has_companions, given.volumes))
-    if given.volume_size and not machine.configs.of(model).volumes:
+    if given.volume_size and not _may_have_volume(machine, model):
         warnings.append("the size has no effect until `--volume PATH` names what to keep")
     if given.cache_size and not machine.configs.of(model).cache_dirs:
         warnings.append("the size has no effect until `--cache-dir PATH` names what to keep")
@@ -134,12 +135,25 @@ def _unused(serving: ModelRecord, given: ModelConfig) -> Iterator[str]:
         yield f"{version}, and no web app: it does not use {some_of(list(entries(for_apps)))}"
 
 
-def _unset_paths(serving: ModelRecord, before: ModelConfig, config: ModelConfig) -> Iterator[str]:
-    if unset := [path for path in before.volumes if path not in config.volumes]:
-        yield (
-            f"what the app writes to {some_of(unset)} no longer lasts; the volume keeps the present files "
-            f"until `idunno volume delete {serving.model}`"
-        )
+def _may_have_volume(machine: MachineState, model: str) -> bool:
+    if machine.has_volume(model):
+        return True
+    if (serving := machine.registry.find(model)) is not None:
+        return machine.may_keep(serving)
+    return machine.roster.machine_version >= KEEPS_SINCE and not machine.configs.of(model).ephemeral
+
+
+def _unused_files(machine: MachineState, model: str, before: ModelConfig) -> Iterator[str]:
+    """What the volume has that the app no longer gets."""
+    config, delete = machine.configs.of(model), f"until `idunno volume delete {model}`"
+    if unset := some_of([path for path in before.volumes if path not in config.volumes]):
+        if machine.has_volume(model) and machine.may_keep(machine.registry.get(model)):
+            yield f"{model} still has its volume, for the files that it writes: see `idunno docs volumes`"
+        else:
+            yield f"what the app writes to {unset} no longer lasts; the volume keeps the present files {delete}"
+    volume = machine.volumes.find(model)
+    if volume is not None and volume.keeps and config.ephemeral and not before.ephemeral:
+        yield f"{model} restarts without its kept files; `--unset ephemeral` brings them back, {delete}"
 
 
 def _has_one_replica(machine: MachineState, serving: ModelRecord) -> bool:

@@ -58,10 +58,11 @@ class ClusterSettings(SettingsSource):
 
     async def read(self, assignment: Assignment) -> Revision:
         key, machine = (assignment.model, assignment.version), self._node.machine
-        if self.revision(key) is None and not (assignment.access.secret_names or assignment.has_settings):
+        has_settings = assignment.access.secret_names or assignment.has_settings
+        if self.revision(key) is None and not (has_settings or assignment.has_volume):
             plain = ProcessSettings(ports=assignment.access.ports)
             return Revision(_revision(plain, {}), plain)
-        lacks_volume = assignment.has_volume and not machine.configs.of(assignment.model).volumes
+        lacks_volume = assignment.has_volume and not machine.has_volume(assignment.model)
         if self.revision(key) is None or lacks_volume:  # the scheduler may be ahead of this node
             await self._node.cluster.read(READ_S)
         version = machine.registry.version(*key)
@@ -107,6 +108,8 @@ class ClusterSettings(SettingsSource):
             timeouts=TimeoutSettings.of(config, has_cards=bool(version.needs.gpus)),
             health=config.health if version.runtime == WEB else "",
             volumes=config.volumes if has_code else (),
+            keeps=has_code and self._node.machine.has_volume(version.model),
+            is_ephemeral=has_code and config.ephemeral and self._node.machine.volumes.find(version.model) is not None,
             hosts=config.hosts,
             served_at=self._served_at(version.model) if version.runtime == WEB else (),
             links=tuple(sorted(links_in(config.links))) if version.needs.container else (),

@@ -1,4 +1,4 @@
-"""When a volume moves by itself, and where to. An open volume never leaves a silent holder."""
+"""When a volume moves by itself, and where to. A written volume never leaves a silent holder."""
 
 from __future__ import annotations
 
@@ -18,6 +18,8 @@ def why_move(machine: MachineState, volume: VolumeRecord, able: Able) -> str:
     """Why the volume needs another holder; "" if it stays."""
     if volume.holder is None or state_of(machine, volume) not in ("starting", "ready"):
         return ""
+    if volume.is_written and not volume.is_open:
+        return ""  # only its holder has the first kept files
     if volume.holder not in machine.roster.present_nodes():
         return f"{volume.holder_name} went away before it opened the volume"
     if volume.error and not volume.is_open:
@@ -41,7 +43,7 @@ def why_call_off(machine: MachineState, volume: VolumeRecord) -> str:
 
 
 def versions_using(machine: MachineState, volume: VolumeRecord) -> list[ModelRecord]:
-    """The next version comes first. There is none if the paths were unset."""
+    """The next version comes first. There is none if the volume is unused."""
     return [version for version in machine.volume_versions(volume.model) if version.configured.has_volume]
 
 

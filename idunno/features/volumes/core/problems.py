@@ -23,10 +23,9 @@ def volume_problems(machine: MachineState) -> Iterator[Attention]:
         if volume.error:
             why = f"If {volume.holder_name} is lost, so are its latest writes. {_last_copy(volume)}"
             yield _problem(volume, "volume-copy", "soon", f"The volume of {model} cannot be copied", why)
-        if volume.is_full and (config := machine.configs.of(model)).volumes:
-            why = (
-                f"Raise its limit of {exact_size(config.volume_limit)} with `idunno config {model} --volume-size SIZE`."
-            )
+        if volume.is_full and machine.has_volume(model):
+            limit = exact_size(machine.configs.of(model).volume_limit)
+            why = f"Raise its limit of {limit} with `idunno config {model} --volume-size SIZE`."
             yield _problem(volume, "volume-full", "now", f"The volume of {model} is full", why)
 
 

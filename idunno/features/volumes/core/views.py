@@ -12,12 +12,14 @@ from idunno.features.volumes.api import VolumeCopyInfo, VolumeInfo
 
 def state_of(machine: MachineState, volume: VolumeRecord) -> str:
     """As in VolumeInfo."""
-    if not volume.is_open:
+    if not volume.is_written:
         return "starting"
     if volume.is_missing or machine.is_lost(volume):
         return "lost"
     if volume.holder not in machine.roster.present_nodes():
         return "away"
+    if not volume.is_open:
+        return "starting"
     if volume.open_replacement is not None:
         return "restoring"
     return "moving" if volume.target else "ready"
