@@ -77,7 +77,7 @@ class ModelConfig(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     public: bool = False  # requests for these hosts and NAME.DOMAIN need no key
     keep_logs: bool = False  # its log is written to the workers' disks
     volumes: tuple[str, ...] = ()  # the folders and files that outlast its processes and versions
-    volume_size: int = 0  # their limit together, in bytes
+    volume_size: int = 0  # the limit of all its kept files, in bytes
     stop_timeout: int = 0  # the seconds between the signal to stop and a kill
     links: dict[str, str] = {}  # "TARGET:PORT" for each host name in its container
     allow_images: bool = False  # its owners' images may run on nodes with `containers = "admins"`
@@ -86,7 +86,7 @@ class ModelConfig(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     cache_dirs: tuple[str, ...] = ()  # the folders of its containers that each worker keeps
     cache_size: int = 0  # their limit together on one worker, in bytes
     sleep_after: int = 0  # the idle seconds after which its processes end, until the next request
-    ephemeral: bool = False  # its files outside a volume cause no warning
+    ephemeral: bool = False  # it keeps no files outside the paths in `volumes`
 
     def __bool__(self) -> bool:
         return self != NO_CONFIG

@@ -1,8 +1,10 @@
 """A name gets a volume for the files that its app writes, and loses them only when it is told."""
 
+from unittest.mock import Mock
+
 import pytest
 
-from idunno.base.errors import Conflict, InvalidArgument, NotFound
+from idunno.base.errors import Conflict, InvalidArgument
 from idunno.coordinator.state_machine.fitting import why_volume_is_away
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import volumes as v
@@ -10,15 +12,16 @@ from idunno.coordinator.state_machine.schema.applications import ApplicationReco
 from idunno.coordinator.state_machine.schema.configs import SetConfig, Takeover
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.features.canary.service import rolled_back
+from idunno.features.config.service.processes import ClusterSettings
 from idunno.features.volumes.core import moves
 from idunno.features.volumes.core.views import state_of
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.replication import FREE, SINGLE
+from idunno.models.hosted.volumes import KEEPS_SINCE
 from idunno.scheduler.core.placement.assignments import Assigned
 from idunno.wire.calls import Actor, Role
-from tests.support.state_machine import N1, N2, N3, SYSTEM, World, block, machine_from, snapshot_of
+from tests.support.state_machine import ADMIN, N1, N2, N3, SYSTEM, World, block, machine_from, snapshot_of
 from tests.unit.features.config.support import change, refused, serving, team
-from tests.unit.features.secrets.versions import ROOT
 from tests.unit.features.volumes.support import begin_move, by_holder, fail, now, stored_copy, volume
 
 PIN = c.SetApplication(ApplicationRecord("front", stages=(StageRecord(variants=(VariantRecord("m", 1),)),)))
@@ -76,6 +79,31 @@ def test_the_first_file_makes_a_volume_and_leaves_the_writer_alone(world):
     assert (volume(world).holder, volume(world).takeover, has_volume(world)) == (N1, "process", True)
     assert assignments() == before
     assert refused(world, v.KeepFiles("m", 1, "other", ""), node(N1)) is refused(world, KEEP, node(N2)) is Conflict
+
+
+def test_only_giving_up_kept_files_or_wanting_them_back_restarts_the_process(world):
+    settings = ClusterSettings(Mock(machine=world.machine), Mock(), Mock(), "", Mock(), list)
+
+    def restarts(command, *actor):
+        before = settings.revision(("m", 1))
+        world.do(command, *actor)
+        return settings.revision(("m", 1)) != before
+
+    there_and_back = change(ephemeral=True), change("ephemeral")
+    assert not any(map(restarts, there_and_back))
+    assert not restarts(KEEP, node(N1))
+    assert all(map(restarts, there_and_back))
+
+
+def test_a_cluster_with_older_nodes_keeps_nothing():
+    world = World()
+    world.do(c.RaiseVersion(KEEPS_SINCE - 1), ADMIN)
+    team(world)
+    deploy(world)
+    assert refused(world, KEEP, node(N1)) is Conflict
+    world.do(change(volumes=("data",)))
+    world.do(change("volume"))
+    assert not (has_volume(world) or volume(world).keeps or world.machine.may_keep(serving(world)))
 
 
 def test_a_model_keeps_only_the_worker_that_has_written():
@@ -161,9 +189,8 @@ def test_a_holder_that_dies_before_it_opens_the_volume_is_not_replaced(world):
     fail(world, N1)
     assert (state_of(world.machine, volume(world)), bool(why_volume_is_away(world.machine, "m"))) == ("away", True)
     assert refused(world, v.MoveVolume(*now(world), N2), SYSTEM) is Conflict
-    world.do(c.RemoveNode(N1), ROOT)
     world.do(c.Assign("m", 1, N2, ""), SYSTEM)
-    assert (workers(world), refused(world, v.RestoreVolume(*now(world), 0))) == ({1: []}, NotFound)
+    assert (workers(world), refused(world, v.RestoreVolume(*now(world), 0))) == ({1: [N1]}, Conflict)
 
 
 @pytest.mark.parametrize(
