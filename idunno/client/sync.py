@@ -351,6 +351,7 @@ class Cluster(_Mirror[api.Cluster]):
     discarded = _waits(api.Cluster.discarded)
     get_discarded = _waits(api.Cluster.get_discarded)
     put_volume = _waits(api.Cluster.put_volume)
+    reset_volume = _waits(api.Cluster.reset_volume)
     move_volume = _waits(api.Cluster.move_volume)
     restore_volume = _waits(api.Cluster.restore_volume)
     delete_volume_copy = _waits(api.Cluster.delete_volume_copy)

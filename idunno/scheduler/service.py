@@ -29,7 +29,7 @@ from idunno.scheduler.core.common.rates import RateWindow
 from idunno.scheduler.handlers.applications import ApplicationCalls
 from idunno.scheduler.handlers.conversions import ResultConverter
 from idunno.scheduler.handlers.jobs import JobCalls
-from idunno.scheduler.handlers.models import ModelCalls
+from idunno.scheduler.handlers.models import CheckDeploy, ModelCalls
 from idunno.scheduler.handlers.retention import RetentionCalls
 from idunno.scheduler.handlers.stats import StatsCalls
 from idunno.scheduler.handlers.workers import WorkerCalls
@@ -60,6 +60,7 @@ class SchedulerService:
         config: SchedulerConfig | None = None,
         converter: ResultConverter | None = None,
         delay_ms: Callable[[], int] = int,
+        check_conflicts: CheckDeploy | None = None,
     ) -> None:
         self._cluster, self._me, self._members = cluster, me, members
         self._config = config if config is not None else SchedulerConfig()
@@ -72,7 +73,7 @@ class SchedulerService:
         self.applications = ApplicationCalls(cluster)
         self._calls = (
             WorkerCalls(cluster, self.leading),
-            ModelCalls(cluster, self._config, self._waiters, self.leading),
+            ModelCalls(cluster, self._config, self._waiters, self.leading, check_conflicts),
             self.applications,
             JobCalls(cluster, self._config, self._waiters, self.leading, self._machine_ms, converter),
             RetentionCalls(cluster, self._machine_ms),

@@ -466,6 +466,7 @@ HANDLERS: list[tuple[Method[Any, Any], Callable[[World, Any], Any]]] = [
     (owners.DEPARTURE, lambda world, call: owners.Departure()),
     (owners.OWNERS, lambda world, call: owners.OwnerPage([])),
     (volumes.VOLUMES, lambda world, call: volumes.VolumeList([])),
+    (volumes.CONFLICTS, lambda world, call: volumes.Paths()),
     (volumes.PATH_CHANGE, lambda world, call: volumes.PathChange()),
     (FOOTPRINTS, lambda world, call: Footprints()),
     (PROCESS_ENDS, lambda world, call: ProcessEnds()),

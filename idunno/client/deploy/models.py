@@ -324,6 +324,7 @@ class Models(Base):
         from idunno.client.serving.stored import serving_version
         from idunno.features.config.client.lasting import keep_for_name
         from idunno.features.stops.client import reporting_kills
+        from idunno.features.volumes.client.conflicts import warn_of_conflicts
         from idunno.features.volumes.client.notices import explaining_files
 
         deadline = self._deadline(DEPLOY_S)
@@ -343,6 +344,8 @@ class Models(Base):
         ):
             info = await until_deployed(self, info, deadline, None)
         await warn_of_unopened_gpus(self, info, log.warning)
+        if serving is not None:
+            await warn_of_conflicts(self, model, serving.version, info.version)
         if owner not in ("", info.owner):
             log.warning("%s", new_owner_in_words(model, owner, info.owner))
         return info

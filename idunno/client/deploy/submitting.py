@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from idunno.base.errors import IdunnoError, from_code
+from msgspec.structs import replace
+
+from idunno.base.errors import IdunnoError, ModelFailed, from_code
 from idunno.client.connection.base import TRANSFER_S, Base, Deadline, new_request
 from idunno.client.deploy.conversions import convert
 from idunno.client.deploy.planning import VersionPlan
@@ -75,8 +77,14 @@ async def submit_version(
         deadline.renew_default()
     message = _message(plan, upload)
     try:
-        owner = await owner_of(client, model)
-        info = await client._call(DEPLOY, message, deadline)
+        if owner := await owner_of(client, model):
+            await _settle_conflicts(client, plan.request, upload, listener)
+            deadline.renew_default()
+    except BaseException:  # also a refusal at the terminal
+        await discard_model(client, upload.files)
+        raise
+    try:
+        info = await client._call(DEPLOY, replace(message, accepts_conflicts=bool(owner)), deadline)
     except IdunnoError as error:
         await discard_model(client, upload.files, error)
         raise
@@ -87,6 +95,16 @@ async def submit_version(
     if info.causes_outage:
         listener.warn(gpu_outage_in_words(model))
     return Submitted(info, owner, message)
+
+
+async def _settle_conflicts(client: Base, request: DeployRequest, upload: Upload, listener: Listener) -> None:
+    from idunno.features.volumes.client.conflicts import settle_conflicts  # a first deploy has none
+
+    def confirm(action: str) -> None:
+        with listener.pausing():
+            client._confirm(action, yes=False, refusal=ModelFailed)
+
+    await settle_conflicts(client, request.model, upload.files, None if request.yes else confirm, listener.warn)
 
 
 def _message(plan: VersionPlan, upload: Upload) -> DeployModel:

@@ -80,8 +80,8 @@ def without_settings(files: Sequence[FileVersion]) -> list[FileVersion]:
     return [file for file in files if file.path not in (ENTRY, REQUIREMENTS, model_toml.NAME)]
 
 
-async def discard_model(client: Base, files: Sequence[FileVersion], error: IdunnoError) -> None:
-    """Delete a model's files after `error` refused its deploy."""
+async def discard_model(client: Base, files: Sequence[FileVersion], error: IdunnoError | None = None) -> None:
+    """Delete a model's files after `error` refused its deploy, or before that was sent."""
     await several((0, partial(discard, client, file.name, error)) for file in files)
 
 

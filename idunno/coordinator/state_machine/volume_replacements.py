@@ -3,11 +3,12 @@ apply."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
-from idunno.base.errors import Conflict, NotFound, PermissionDenied
+from idunno.base.errors import Conflict, InvalidArgument, NotFound, PermissionDenied
 from idunno.coordinator.state_machine import model_changes
 from idunno.coordinator.state_machine.config_changes import is_anothers
 from idunno.coordinator.state_machine.fitting import why_volume_is_away
@@ -28,7 +29,11 @@ from idunno.coordinator.state_machine.volume_changes import (
     kept_copy,
     store,
 )
+from idunno.models.hosted.volumes import KEEPS_SINCE
 from idunno.wire.calls import Actor, Role
+
+RESET_PATHS_MAX: Final = 100
+NAME_BYTES_MAX: Final = 1_000
 
 
 def check_replacement(machine: MachineState, volume: VolumeRecord) -> None:
@@ -42,6 +47,22 @@ def check_replacement(machine: MachineState, volume: VolumeRecord) -> None:
         raise Conflict(f"{refusal}, because its volume is not ready: see `idunno volume show {model}`")
     if len(machine.volume_versions(model)) > 1:
         raise Conflict(f"{refusal}, because another version is starting: wait for it, and try again")
+
+
+def check_reset(machine: MachineState, names: Sequence[str]) -> None:
+    """Raises Conflict, InvalidArgument."""
+    machine.roster.require_version(KEEPS_SINCE, "`idunno volume reset`")
+    if not 1 <= len(names) <= RESET_PATHS_MAX:
+        raise InvalidArgument(f"these are {len(names):,} paths: give 1 to {RESET_PATHS_MAX}, or name their folder")
+    for name in names:
+        if not name:
+            raise InvalidArgument("name a file or folder of the app: `idunno volume delete` gives up all of them")
+        is_plain = {"", ".", ".."}.isdisjoint(name.split("/")) and "\0" not in name
+        if not is_plain or len(name.encode(errors="replace")) > NAME_BYTES_MAX:
+            raise InvalidArgument(
+                f"{name[:80]!r} is no path of a kept file: write one as the app sees it, such as data/notes.csv or "
+                f"~/.store, in at most {NAME_BYTES_MAX:,} bytes and without `..`"
+            )
 
 
 def check_uploader(machine: MachineState, model: str, actor: Actor) -> None:
@@ -72,6 +93,9 @@ def _begin(machine: MachineState, command: v.ReplaceFiles, caller: Caller) -> Do
     def begin() -> Done:
         volume, version = current(machine, command), 0
         check_replacement(machine, volume)
+        if command.reset:
+            check_reset(machine, command.reset)
+            return store(machine, replace(volume, replacement=Replacement(caller.request, reset=command.reset)))
         if command.copy:
             copy = kept_copy(volume, command.copy)
             files = copy.files
@@ -101,7 +125,7 @@ def _end(machine: MachineState, command: v.EndReplacement, caller: Caller) -> Do
         return Done(changed=False)
     if not replacement.copy:
         machine.remove_files(list(replacement.files))
-    ended = replace(replacement, files=())
+    ended = replace(replacement, files=(), reset=())
     if not error:
         volume = replace(volume, source=replacement.copy or volume.source, replacement=ended)
         machine.volumes.put(volume)  # or its own rollback would be refused

@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.structs import AsDataclass
-from idunno.scheduler.api.calls import ByModel
+from idunno.scheduler.api.calls import ByModel, FileVersion
 from idunno.wire.calls import Empty, Method, Role
 
 HELD_STATES: Final = ("ready", "moving", "restoring")
@@ -107,6 +107,32 @@ class Put(msgspec.Struct, frozen=True):
     wait_s: float = 600.0  # as in Move
 
 
+class Reset(msgspec.Struct, frozen=True):
+    model: str
+    request: str
+    paths: list[str]  # as the app sees them
+    dry_run: bool = False
+    wait_s: float = 600.0  # as in Move
+
+
+class Paths(msgspec.Struct, frozen=True):
+    """Some of an app's files and folders."""
+
+    paths: list[str] = []  # the first ones, as the app sees them
+    count: int = 0  # of all
+    error: str = ""  # why the holder could not find them
+
+
+class Compare(msgspec.Struct, frozen=True):
+    """Asks which of the files that one version changes the app has changed too."""
+
+    model: str
+    old: int = 0  # a version; 0: the serving one
+    new: int = 0  # 0: one with `files`, which has no record yet
+    files: list[FileVersion] = []
+    wait_s: float = 600.0  # as in Move
+
+
 class DeleteCopy(msgspec.Struct, frozen=True):
     model: str
     request: str
@@ -125,6 +151,9 @@ MOVE_VOLUME: Final = Method("volume.move", Move, VolumeInfo, Role.USER, known_by
 RESTORE_VOLUME: Final = Method("volume.restore", Restore, VolumeCopyInfo, Role.USER, known_by="request")
 PLAN_PUT: Final = Method("volume.plan-put", ByModel, Layout, Role.USER)
 PUT_VOLUME: Final = Method("volume.put", Put, Empty, Role.USER, known_by="request")
+RESET_VOLUME: Final = Method("volume.reset", Reset, Paths, Role.USER, known_by="request")
+"""Responds with its paths, and those of the files that belong to them."""
+CONFLICTS: Final = Method("volume.conflicts", Compare, Paths, Role.USER)
 DELETE_COPY: Final = Method("volume.delete-copy", DeleteCopy, Empty, Role.USER, known_by="request")
 DELETE_VOLUME: Final = Method("volume.delete", Delete, Empty, Role.USER, known_by="request")
 
@@ -138,6 +167,9 @@ class Usage(msgspec.Struct, frozen=True):
 HOLDER_COPY: Final = Method("volume.holder-copy", ByModel, Empty, Role.NODE, provisional=True)
 """Returns once the log has a copy with all that was written before the call."""
 HOLDER_LAYOUT: Final = Method("volume.holder-layout", ByModel, Layout, Role.NODE, provisional=True)
+HOLDER_CONFLICTS: Final = Method("volume.holder-conflicts", Compare, Paths, Role.NODE, provisional=True)
+HOLDER_PLAN_RESET: Final = Method("volume.holder-plan-reset", Reset, Paths, Role.NODE, provisional=True)
+"""Raises NotFound for a path that is not kept."""
 HOLDER_CONFINED: Final = Method("volume.holder-confined", Empty, Empty, Role.NODE, provisional=True)
 """Raises PermissionDenied if the node has no sandbox."""
 HOLDER_STARTED: Final = Method("volume.holder-started", ByModel, Empty, Role.NODE, provisional=True)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from idunno.base.text import escaped
+from idunno.base.text import escaped, some_of
 from idunno.cli.common import render
 from idunno.cli.common.options import LOCAL, MODEL, NODE, Count, Section, group
 from idunno.cli.common.running import confirm, note, result, usage, work
@@ -77,6 +77,22 @@ def put(name: str, folder: Path, yes: bool) -> None:
     info = work(lambda cluster: cluster.volume(name))
     result(info, f"the volume of {name} has the files of {folder}")
     _show_undo(info)
+
+
+@volume.command("reset", example="idunno volume reset notes data/prices.csv")
+@click.argument("name", type=MODEL)
+@click.argument("paths", metavar="PATH...", nargs=-1, required=True)
+@yes_option
+def reset(name: str, paths: tuple[str, ...], yes: bool) -> None:
+    """Give NAME the shipped file or folder at each PATH, in the place of its own. The app
+    restarts, and its present files are kept as a copy.
+
+    A file that is not shipped, such as a stale index, is deleted. A shipped one that the app has
+    deleted is back. Write PATH as the app sees it: data/x.csv, '~/.store' or /data.
+    """
+    done = work(lambda cluster: cluster.reset_volume(name, *paths, yes=yes))
+    result(done, f"{name} has given up its own {escaped(some_of(done))}")
+    _show_undo(work(lambda cluster: cluster.volume(name)))
 
 
 @volume.command("move", example="idunno volume move notes n2")
@@ -187,7 +203,7 @@ def _facts(copy: VolumeCopyInfo) -> list[str]:
         render.size(copy.size),
         f"version {copy.version}" if copy.version else "",
         "before a rollout" if copy.precedes_rollout else "",
-        "before a restore or put" if copy.precedes_restore else "",
+        "before a restore, put or reset" if copy.precedes_restore else "",
         FLAWS.get(copy.consistency, copy.consistency),
     )
     return [fact for fact in facts if fact]

@@ -68,8 +68,8 @@ CHECKED_BY_HANDLER: Final = frozenset(
     secret.ls secret.restarts secret.rm secret.seal secret.set stats.explain
     token.ls token.new-http token.new-limited token.revoke
     training.cancel training.convert training.submit
-    volume.copy volume.delete volume.delete-copy volume.get volume.list volume.move volume.path-change
-    volume.plan-put volume.put volume.restore
+    volume.conflicts volume.copy volume.delete volume.delete-copy volume.get volume.list volume.move
+    volume.path-change volume.plan-put volume.put volume.reset volume.restore
     """.split()  # noqa: SIM905
 )
 """They give or change only what the caller owns, by a command's rule or a check of their own."""

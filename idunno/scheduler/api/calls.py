@@ -62,6 +62,7 @@ class DeployModel(msgspec.Struct, frozen=True):
     is_upload: bool = False  # it came over HTTP; the node that receives it says so
     knows_fetched: bool = False  # a node of 0.8.0 needs it to be true
     settings: ModelConfig | None = None  # as in ModelRecord; needs state machine version 12
+    accepts_conflicts: bool = False  # the deployer knows which of these files the app's own ones hide
 
 
 class CheckNeeds(msgspec.Struct, frozen=True):

@@ -5,6 +5,8 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from functools import partial
 from operator import attrgetter
 from typing import Final
@@ -122,8 +124,15 @@ def check_batch_size(batch_size: int) -> int:
     return batch_size
 
 
+type CheckDeploy = Callable[[DeployModel, Actor, float], Awaitable[None]]
+"""Refuses a version that changes files which the app has changed too, within a timeout in seconds."""
+
+
+@dataclass
 class ModelCalls(Handlers):
     """The handlers for models."""
+
+    _check_conflicts: CheckDeploy | None = None
 
     def register(self, registrar: Registrar) -> None:
         registrar.register(DEPLOY, self.deploy)
@@ -205,6 +214,8 @@ class ModelCalls(Handlers):
             await self._check_fit(request.model, f"{request.model} is not deployed", placed, timeout_s)
             if why := gpu_room.why_all_reserved(machine, placed):
                 raise Conflict(f"{request.model} is not deployed, because {why}")
+            if self._check_conflicts is not None and not request.accepts_conflicts:
+                await self._check_conflicts(request, actor, timeout_s)
         assign = self._first_workers(placed, actor.name)
         command = msgspec.structs.replace(
             command, assign=assign, source=request.source, fingerprint=request.fingerprint, followed=request.followed

@@ -35,13 +35,14 @@ class VolumeCopy(Record, frozen=True):
 
 
 class Replacement(Record, frozen=True):
-    """A restore or upload on a living holder."""
+    """A restore, upload or reset on a living holder."""
 
     request: str
-    files: tuple[str, ...] = ()  # the stored parts to unpack; empty: it has ended
+    files: tuple[str, ...] = ()  # the stored parts to unpack, until it has ended
     copy: int = 0  # that has them; 0: they are an upload
     version: int = 0  # to roll back to; 0: none
     error: str = ""
+    reset: tuple[str, ...] = ()  # as in ReplaceFiles, until it has ended
 
 
 class VolumeRecord(Record, frozen=True):
@@ -76,7 +77,8 @@ class VolumeRecord(Record, frozen=True):
 
     @property
     def open_replacement(self) -> Replacement | None:
-        return self.replacement if self.replacement is not None and self.replacement.files else None
+        last = self.replacement
+        return last if last is not None and (last.files or last.reset) else None
 
     @property
     def source_copy(self) -> VolumeCopy | None:
@@ -158,10 +160,11 @@ class ReplaceFiles(InEpoch, frozen=True, tag="replace-files"):
 
     copy: int = 0  # 0: the caller's upload for this request
     with_rollback: bool = False  # to the version of that copy
+    reset: tuple[str, ...] = ()  # instead, the kept files and folders to give up; from version 12 on
 
 
 class EndReplacement(InEpoch, frozen=True, tag="end-replacement"):
-    """The holder has copied the old files and replaced them. With an error, they are unchanged."""
+    """The holder has copied the old files and replaced them. An error says what has become of them."""
 
     request: str
     error: str = ""

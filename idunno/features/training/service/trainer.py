@@ -194,6 +194,7 @@ class Trainer:
             request=training.training,
             keep_owner=training.keep_owner,
             must_answer=not training.yes,
+            accepts_conflicts=training.yes,
             needs=settings.needs,
             knows_fetched=True,
         )

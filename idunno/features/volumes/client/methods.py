@@ -6,6 +6,7 @@ import asyncio
 import os
 from collections.abc import Callable
 from contextlib import nullcontext
+from functools import partial
 from pathlib import Path
 
 from idunno.base.errors import Conflict
@@ -111,6 +112,28 @@ class Volumes(Base):
             await self._call(api.GET_COPY, api.ByCopy(model), deadline)
         except Conflict as error:
             log.warning("warning: the new files have no copy yet, so keep %s: %s", top, error)
+
+    async def reset_volume(self, model: str, *paths: str, yes: bool = False) -> list[str]:
+        """Give up what an app has done to these kept files or folders, so that it has the shipped ones.
+
+        A file that its version does not ship is deleted, and one that the app has deleted is back.
+        The other files of a store, such as SQLite's journals, go too. The app stops, its present
+        files become a copy, and it starts again. This needs `yes`. Returns the paths, with up to
+        100 in all of those other files. Raises NotFound (a path is not kept), PermissionDenied,
+        InvalidArgument, Conflict, ModelFailed.
+
+        >>> await cluster.reset_volume("notes", "data/prices.csv", yes=True)  # doctest: +SKIP
+        """
+        from idunno.features.stops.client import reporting_kills
+        from idunno.features.volumes.core.words import some_paths
+
+        request = partial(api.Reset, model, new_request(), list(paths))
+        planned = await self._call(api.RESET_VOLUME, request(dry_run=True), self._deadline(TRANSFER_S))
+        self._confirm(f"restart {model} without its own {some_paths(planned)}", yes=yes)
+        async with reporting_kills(self, model, log.warning):
+            await self._call(api.RESET_VOLUME, request(), self._deadline(TRANSFER_S))
+        await self._spread_news()
+        return planned.paths
 
     async def move_volume(self, model: str, to: str | None = None, *, yes: bool = False) -> VolumeInfo:
         """Move a model with its volume to another node, and wait until it serves there.

@@ -33,7 +33,7 @@ def volume_info(machine: MachineState, volume: VolumeRecord, now_ms: int, size: 
         volume.target and f"it moves to {machine.roster.name(volume.target)}",
         volume.error and f"{volume.holder_name} cannot {'copy' if volume.is_open else 'open'} it: {volume.error}",
         volume.move_error and f"its last move was called off: {volume.move_error}",
-        replacement_error and f"its last restore or put has failed; {replacement_error}",
+        replacement_error and f"its last restore, put or reset has failed; {replacement_error}",
         "it is full" if volume.is_full else "",
     )
     return VolumeInfo(

@@ -1,17 +1,20 @@
-"""A volume's copies in words for users."""
+"""A volume's copies and files in words for users."""
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
+from idunno.base.text import escaped
 from idunno.models.hosted.volumes import BUSY, KILLED
 
 if TYPE_CHECKING:
-    from idunno.features.volumes.api import VolumeCopyInfo, VolumeInfo
+    from idunno.features.volumes.api import Paths, VolumeCopyInfo, VolumeInfo
 
 FLAWS: Final = {BUSY: "made during a request", KILLED: "made after a kill or crash"}
+PATHS_SHOWN: Final = 6
 
 
 def in_words(copy: VolumeCopyInfo) -> str:
@@ -39,6 +42,29 @@ def way_back(volume: VolumeInfo, version: int, *, has_failed: bool) -> Iterator[
         flaw = f", {FLAWS[copy.consistency]}" if copy.consistency in FLAWS else ""
         command = f"idunno volume restore {model} --copy {copy.number}" + " --rollback" * has_failed
         yield f"to get the files {which} ({age(copy)} old{flaw}): `{command}`"
+
+
+def some_paths(found: Paths) -> str:
+    shown = found.paths[:PATHS_SHOWN]
+    more = f" and {found.count - len(shown):,} more" if found.count > len(shown) else ""
+    return escaped(", ".join(shown)) + more
+
+
+def conflicts_in_words(model: str, version: str, conflicts: Paths) -> str:
+    """It follows "leaves"; "": there are none. `version` names the one that ships the files."""
+    if conflicts.error:
+        return f"{model} with its own files, which could not be compared with those of {version} ({conflicts.error})"
+    if not conflicts.count:
+        return ""
+    paths = (f"./{path}" if path.startswith("-") else path for path in conflicts.paths)
+    command = escaped(shlex.join(["idunno", "volume", "reset", model, *paths]))
+    taken = "the shipped file" if conflicts.count == 1 else "the shipped files"
+    if conflicts.count > len(conflicts.paths):
+        taken = f"the first {len(conflicts.paths)} shipped files; it takes whole folders too"
+    return (
+        f"{model} with its own changes to {some_paths(conflicts)}, and without those of {version} "
+        f"(when that serves, `{command}` takes {taken})"
+    )
 
 
 def _last_attempts(copies: list[VolumeCopyInfo], version: int) -> list[VolumeCopyInfo]:

@@ -21,8 +21,9 @@ from idunno.coordinator.state_machine.schema.volumes import (
     VolumeRecord,
 )
 from idunno.coordinator.state_machine.volume_changes import check_restore, kept_copy
-from idunno.coordinator.state_machine.volume_replacements import check_replacement, rollback_version
+from idunno.coordinator.state_machine.volume_replacements import check_replacement, check_reset, rollback_version
 from idunno.features.volumes import api
+from idunno.features.volumes.core.kept_paths import name_of
 from idunno.features.volumes.core.views import copy_info, state_of, volume_info
 from idunno.features.volumes.service.moves import RESPONSE_S, VolumeMoves, end_of
 from idunno.features.volumes.service.path_changes import path_change
@@ -54,6 +55,7 @@ class VolumeService:
         node.server.register(api.RESTORE_VOLUME, self._restore)
         node.server.register(api.PLAN_PUT, self._plan_put)
         node.server.register(api.PUT_VOLUME, self._put)
+        node.server.register(api.RESET_VOLUME, self._reset)
         node.server.register(api.DELETE_COPY, self._delete_copy)
         node.server.register(api.DELETE_VOLUME, self._delete)
 
@@ -157,6 +159,20 @@ class VolumeService:
             await self._replacements.check_upload(call, volume)
         await self._replacements.run(call, ReplaceFiles(volume.model, volume.id, volume.epoch))
         return Empty()
+
+    async def _reset(self, call: Call[api.Reset]) -> api.Paths:
+        volume, request = await self._owned(call), call.request
+        names = tuple(dict.fromkeys(map(name_of, request.paths)))
+        check_reset(self._machine, names)
+        planned = api.Paths(request.paths, len(request.paths))
+        if not self._replacements.is_retry(call):
+            check_replacement(self._machine, volume)
+            planned = await self._replacements.holder(volume).call(
+                api.HOLDER_PLAN_RESET, request, timeout_s=left_s(call)
+            )
+        if not request.dry_run:
+            await self._replacements.run(call, ReplaceFiles(volume.model, volume.id, volume.epoch, reset=names))
+        return planned
 
     async def _outlast_lease(self, volume: VolumeRecord, end_s: float) -> None:
         """A removed holder may be cut off, and still serve. Its last confirmed read began before

@@ -1,4 +1,4 @@
-"""Begins a restore or upload on a living holder, and follows it until the app serves again."""
+"""Begins a restore, upload or reset on a living holder, and follows it until the app serves again."""
 
 from __future__ import annotations
 
