@@ -19,6 +19,7 @@ class Why(StrEnum):
     BATCH_REJECTED = "batch rejected"
     ENVIRONMENT = "environment"  # a model's code has raised an exception that a row rarely causes
     KILLED_AT_TIMEOUT = "killed at timeout"
+    NO_ROOM_TO_START = "no room to start"  # on the disk, so the model's code has not run
     QUORUM_LOST = "quorum lost"  # not merely too little time to ask the voters
     RELEASE_REPLACED = "release replaced"  # another release was installed under a running node
     REQUEST_TIMED_OUT = "request timed out"  # it has waited for its model until its deadline

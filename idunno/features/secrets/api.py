@@ -56,6 +56,7 @@ class Restarts(msgspec.Struct, frozen=True):
 
     pending: list[str] = []
     failed: list[str] = []
+    delayed: list[str] = []  # those of `failed` that only wait for room on their disk
 
 
 SET_SECRET: Final = Method("secret.set", PutSecret, Empty, Role.USER, known_by="request")

@@ -193,9 +193,11 @@ def _model_reason(machine: ClusterStateMachine, record: ModelRecord) -> str:
         still = f", so version {serving.version} starts again"
     details = (failure.partition(": ") for failure in record.failures)
     outage = f"; {outage_in_words(record.outage_ms / 1000)}" if record.outage_ms else ""
-    if still and record.configured.has_volume:
+    has_run = record.failure_cause is None or record.failure_cause.kind != Why.NO_ROOM_TO_START
+    may_have_written = has_run and record.configured.has_volume
+    if still and may_have_written:
         outage += f"; if it has damaged the volume, `idunno volume show {record.model}` lists a copy from before"
-    elif record.configured.has_volume and record.before == NEVER_SERVED and record.version > 1:
+    elif may_have_written and record.before == NEVER_SERVED and record.version > 1:
         outage += f"; if an earlier attempt has filled its volume wrongly, run `idunno volume delete {record.model}`"
     return f"no worker could set it up{still}: {_group_by_status((name, error) for name, _, error in details)}{outage}"
 

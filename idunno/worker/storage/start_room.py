@@ -9,6 +9,7 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
+from idunno.base.causes.cause import Cause, Why
 from idunno.base.errors import DiskFailed
 from idunno.base.os_errors import reason
 from idunno.sandbox.host.limits import megabytes
@@ -23,6 +24,8 @@ MARGIN: Final = 32
 
 class NoRoomToStart(DiskFailed):
     """A process was neither stopped nor started, because the disk could not take a new one."""
+
+    cause = Cause(Why.NO_ROOM_TO_START)
 
 
 def check_start(directory: str | Path) -> None:

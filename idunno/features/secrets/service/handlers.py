@@ -175,13 +175,15 @@ class SecretService:
     ) -> api.Restarts:
         """Where these versions still have earlier values. Their workers get the same call."""
         roster = self._node.machine.roster
-        pending, failed = list[str](), list[str]()
+        pending, failed, delayed = list[str](), list[str](), list[str]()
         for version in versions:
             where = f"{version.model} version {version.version} on {roster.name(self._node.id)}"
             if (host := self._host(version.model, version.version)) is None:
                 continue
             if why := host.restarts.why_outdated:
                 failed.append(f"{where} keeps the earlier value: {one_line(why)}")
+                if not host.restarts.error:
+                    delayed.append(failed[-1])
             elif host.restarts.is_pending:
                 pending.append(where)
         if not is_forwarded(call):
@@ -195,7 +197,8 @@ class SecretService:
             for response in responses.values():
                 pending += response.pending
                 failed += response.failed
-        return api.Restarts(pending[:LISTED_MAX], failed[:LISTED_MAX])
+                delayed += response.delayed
+        return api.Restarts(pending[:LISTED_MAX], failed[:LISTED_MAX], delayed[:LISTED_MAX])
 
 
 def _how_to_set(version: ModelRecord, record: SecretRecord) -> str:
