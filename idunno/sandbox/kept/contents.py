@@ -10,6 +10,7 @@ from __future__ import annotations
 import errno
 import hashlib
 import os
+import re
 import stat
 import struct
 from collections.abc import Iterator
@@ -21,7 +22,9 @@ PIECE_BYTES: Final = 1 << 20
 _SQLITE: Final = b"SQLite format 3\0"
 _HEADER_BYTES: Final = 100
 _BOOKKEEPING: Final = ((18, 20), (24, 32), (92, 100))
-"""In the header: the journal mode, the counter of changes, the size, and the last writer's version."""
+"""In the header: the journal mode, the counter of changes, the size and the writer's version."""
+_TABLE_OF_OPENINGS: Final = re.compile(rb"tableacquire_writeacquire_write([\x02-\x7f])CREATE TABLE acquire_write")
+"""In Chroma's schema, with its first page. Each client adds a row, also one that only reads."""
 _PAGE_SIZES: Final = {**{1 << bits: 1 << bits for bits in range(9, 16)}, 1: 1 << 16}
 _WAL_HEADER: Final = struct.Struct(">I4xI4x8s8x")
 """The magic number, the size of a page, and the salt."""
@@ -38,11 +41,8 @@ def content_digest(folder: int, name: str) -> str:
         file = _open(folder, name, opened)
         header = os.pread(file, _HEADER_BYTES, 0)
         page_bytes = _PAGE_SIZES.get(int.from_bytes(header[16:18])) if header.startswith(_SQLITE) else None
-        if page_bytes is None:
-            pieces = _pieces(file)
-        else:
-            pieces = _database_pieces(file, _open_wal(folder, name, opened), page_bytes)
-        for piece in pieces:
+        wal = _open_wal(folder, name, opened) if page_bytes else None
+        for piece in _database_pieces(file, wal, page_bytes) if page_bytes else _pieces(file):
             digest.update(piece)
     return digest.hexdigest()
 
@@ -81,16 +81,24 @@ def _database_pieces(file: int, wal: int | None, page_bytes: int) -> Iterator[by
                 if offset := offsets.get((start + at) // page_bytes + 1):
                     piece[at : at + page_bytes] = os.pread(wal, page_bytes, offset)
         if start == 0:
-            for first, end in _BOOKKEEPING:
-                piece[first:end] = bytes(end - first)
+            _clear_bookkeeping(piece, page_bytes)
         yield piece
+
+
+def _clear_bookkeeping(start: bytearray, page_bytes: int) -> None:
+    spans = list(_BOOKKEEPING)
+    if found := _TABLE_OF_OPENINGS.search(start):
+        page = ord(found[1])
+        spans.append(((page - 1) * page_bytes, page * page_bytes))
+    for first, end in spans:
+        start[first:end] = bytes(end - first)
 
 
 def _committed(wal: int, page_bytes: int) -> tuple[dict[int, int], int]:
     """The offset of the newest committed content of each page in the log, and the database's pages
     after the last commit, or 0.
 
-    Checksums are not verified, which takes too long in Python. A torn commit so counts as a change."""
+    Checksums take too long in Python, so a torn commit counts as a change."""
     header = os.pread(wal, _WAL_HEADER.size, 0).ljust(_WAL_HEADER.size, b"\0")
     magic, logged_page_bytes, salt = _WAL_HEADER.unpack(header)
     if magic not in _WAL_MAGIC or logged_page_bytes != page_bytes:

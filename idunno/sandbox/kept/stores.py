@@ -6,6 +6,8 @@ import re
 from collections.abc import Collection
 from typing import Final, NamedTuple
 
+from idunno.models.hosted.file_kinds import UUID
+
 
 class _Layout(NamedTuple):
     """A store whose entries have fixed names."""
@@ -13,28 +15,35 @@ class _Layout(NamedTuple):
     markers: tuple[str, ...]
     """A folder has the store if it has all of these names."""
     members: str
-    """A pattern for the other names."""
+    """A pattern for the names of its data, without locks, sockets, pid files and an app's code."""
     logs: str = ""
     """A pattern for the members that hold data, but are named like a log."""
 
 
-_UUID: Final = r"[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}"
 _LAYOUTS: Final = (
-    _Layout(("chroma.sqlite3",), rf"chroma\.sqlite3-(wal|journal)|{_UUID}"),
-    _Layout(("chroma-embeddings.parquet",), r"chroma-collections\.parquet|index"),  # Chroma before 0.4
-    _Layout(("docstore.json", "index_store.json"), r"(.+__)?vector_store\.json|(property_)?graph_store\.json"),
-    _Layout(("meta.json", "collection"), r"meta\.json"),  # Qdrant in a process
-    _Layout(("raft_state.json",), r"collections|aliases"),  # Qdrant's server
-    _Layout(("_versions", "data"), r"_(transactions|indices|deletions|refs)|_latest\.manifest"),  # a table of Lance
-    _Layout(("_delta_log",), r".+\.parquet|.+=.*"),
-    _Layout(("data.mdb",), r"lock\.mdb"),
+    _Layout(("chroma.sqlite3",), rf"chroma\.sqlite3(-wal|-journal)?|{UUID}"),
+    _Layout(("chroma-embeddings.parquet",), r"chroma-(embeddings|collections)\.parquet|index"),  # before 0.4
+    _Layout(("docstore.json",), r"(doc|index_|(property_)?graph_|(.+__)?vector_)store\.json"),  # LlamaIndex
+    _Layout(("meta.json", "collection"), r"meta\.json|collection"),  # Qdrant in a process
+    _Layout(("raft_state.json",), r"raft_state\.json|collections|aliases"),  # Qdrant's server
+    _Layout(("_versions",), r"data|_(versions|transactions|indices|deletions|refs|latest\.manifest)"),  # Lance
+    _Layout(("_delta_log",), r"_delta_log|part-.+\.parquet|.+=.*"),
+    _Layout(("MAIN_WRITELOCK",), r"_MAIN_\d+\.toc|MAIN_\w+\.\w+"),  # Whoosh
+    _Layout((".managed.json",), r"(\.managed|meta)\.json|[\da-f]{32}\..+"),  # Tantivy
+    _Layout(("node.lock", "_state"), r"_state|indices|nodes"),  # Elasticsearch
     _Layout(  # LevelDB and RocksDB
-        ("CURRENT", "LOCK"), r"\d+\.(log|ldb|sst|blob)|(MANIFEST|OPTIONS)-\d+|IDENTITY|archive", logs=r"\d+\.log"
+        ("CURRENT", "LOCK"),
+        r"CURRENT|IDENTITY|\d+\.(log|ldb|sst|blob)|(MANIFEST|OPTIONS)-\d+|rocksdict-config\.json",
+        logs=r"\d{6,}\.log",
     ),
-    _Layout(("PG_VERSION", "global"), r"base|pg_\w+(\.conf)?|postgresql(\.auto)?\.conf"),
-    _Layout(("ibdata1",), r"[^.]+|.+\.(ibd|dblwr|cnf|pem|index|\d{6,8})"),  # MySQL and MariaDB: a folder per database
-    _Layout(("WiredTiger",), r"WiredTiger.+|.+\.wt|journal|storage\.bson"),  # MongoDB
-    _Layout(("appendonlydir",), r"dump\.rdb"),  # Redis
+    _Layout(
+        ("leader-epoch-checkpoint",), r"\d{20}\.\w+|partition\.metadata|.+-checkpoint", logs=r"\d{20}\.log"
+    ),  # Kafka
+    _Layout(("PG_VERSION", "global"), r"PG_VERSION|global|base|pg_\w+(\.conf)?|postgresql(\.auto)?\.conf"),
+    # MySQL and MariaDB take every folder there for a database, so no app has its code beside them.
+    _Layout(("ibdata1", "mysql"), r"[^.]+|.+\.(ibd|dblwr|cnf|pem|index|\d{6,8})"),
+    _Layout(("WiredTiger",), r"WiredTiger(\.turtle)?|.+\.wt|journal|storage\.bson"),  # MongoDB
+    _Layout(("appendonlydir",), r"appendonlydir|dump\.rdb"),  # Redis
     _Layout((".git",), r"\.git"),
 )
 _COMPANIONS: Final = {
@@ -55,12 +64,12 @@ def stores_in(names: Collection[str]) -> list[set[str]]:
     stores = [group for group in groups if len(group) > 1]
     for layout in _LAYOUTS:
         if present.issuperset(layout.markers):
-            stores.append({*layout.markers, *filter(re.compile(layout.members).fullmatch, present)})
+            stores.append(set(filter(re.compile(layout.members).fullmatch, present)))
     return _merged(stores)
 
 
 def is_store_data(name: str, names: Collection[str]) -> bool:
-    """Whether a file that is named like a temporary one has a store's data. `names`: of its folder."""
+    """Whether a file with a temporary name has a store's data. `names`: those in its folder."""
     return any(
         layout.logs and re.fullmatch(layout.logs, name) and all(marker in names for marker in layout.markers)
         for layout in _LAYOUTS
