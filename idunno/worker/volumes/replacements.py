@@ -6,7 +6,9 @@ from idunno.base.errors import IdunnoError
 from idunno.coordinator.state_machine.schema.volumes import EndReplacement, Replacement
 from idunno.models.hosted.volumes import SIZE_MAX
 from idunno.sandbox.volumes import incoming
+from idunno.worker.storage.start_room import check_stop_and_start
 from idunno.worker.storage.stored_files import on_disk
+from idunno.worker.storage.working_folder import COPIED_BYTES_MAX
 from idunno.worker.volumes.copies import Copies
 from idunno.worker.volumes.helper import helper_for
 from idunno.worker.volumes.holding import Holding
@@ -49,6 +51,7 @@ class Replacements:
             async with helper_for(folder) as helper:
                 await helper.send("unpack_incoming", limit)
                 await self._copies.feed(replacement.files, helper)
+            await on_disk(lambda: check_stop_and_start(folder, other_bytes=COPIED_BYTES_MAX))
             async with self._copies.before_restore():
                 await on_disk(lambda: incoming.exchange(folder, replacement.request))
         except IdunnoError as error:
