@@ -35,8 +35,9 @@ from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.coordinator.state_machine.state.secrets import SecretTable
 from idunno.coordinator.state_machine.state.shares import PREFIXES_SINCE, Shares
 from idunno.models.hosted.config import NO_CONFIG, uses_volume
-from idunno.models.hosted.replication import SINGLE
-from idunno.models.hosted.volumes import KEEPS_SINCE, is_stateful
+from idunno.models.hosted.replication import SINGLE, WorkerCounts, is_one_process
+from idunno.models.hosted.volumes import KEEPS_SINCE
+from idunno.models.hosted.web import WEB
 from idunno.models.signature import SIGNATURES
 from idunno.wire.calls import Actor
 
@@ -254,6 +255,13 @@ class MachineState:
 
 type Handlers = dict[type[Any], Callable[[MachineState, Any, Caller], msgspec.Struct]]
 """Command handlers by command type."""
+
+
+def is_stateful(runtime: str, replication: str, counts: WorkerCounts) -> bool:
+    """Whether such a version is a web app or a `model.py` that is not declared stateless."""
+    if runtime == WEB:
+        return is_one_process(replication, counts)
+    return runtime == "python" and not counts.ask_for_several
 
 
 def audience_of(name: str, owner: str) -> Audience:

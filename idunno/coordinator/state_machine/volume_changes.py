@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import Conflict, InvalidArgument, NotFound
 from idunno.base.ids import NodeId
-from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
+from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState, is_stateful
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema import kept_copies
 from idunno.coordinator.state_machine.schema import volumes as v
@@ -31,7 +31,6 @@ from idunno.models.hosted.volumes import (
     KEEPS_SINCE,
     check_one_process,
     has_a_volume,
-    is_stateful,
     stateless_conflict,
 )
 from idunno.models.hosted.web import WEB

@@ -9,8 +9,7 @@ from pathlib import PurePosixPath
 from typing import Final
 
 from idunno.base.errors import Conflict, InvalidArgument
-from idunno.models.hosted.replication import WorkerCounts, is_one_process
-from idunno.models.hosted.web import WEB
+from idunno.models.hosted.replication import WorkerCounts
 
 HISTORY_SINCE: Final = 10
 """The one that brought more copies, their marks, and restores on a living holder."""
@@ -39,7 +38,6 @@ LEASE_S: Final = 30.0
 CACHE_SIZE_DEFAULT: Final = 200 * 10**9
 """The weights of a model with 70 billion parameters have 140 GB."""
 CACHE_SIZE_MAX: Final = 10**14
-_MODEL_PY: Final = "python"
 _KERNEL_FOLDERS: Final = ("/proc/", "/sys/", "/dev/")
 
 
@@ -109,13 +107,6 @@ def check_caches(paths: Sequence[str], size: int, volumes: Sequence[str]) -> Non
                 raise InvalidArgument(f"the cache directory {path} overlaps the {what} {other}: keep only one of them")
     if size and not SIZE_MIN <= size <= CACHE_SIZE_MAX:
         raise InvalidArgument(f"{size:,} bytes are no size of a cache: write one from 1MB to 100TB")
-
-
-def is_stateful(runtime: str, replication: str, counts: WorkerCounts) -> bool:
-    """Whether such a version is a web app or a `model.py` that is not declared stateless."""
-    if runtime == WEB:
-        return is_one_process(replication, counts)
-    return runtime == _MODEL_PY and not counts.ask_for_several
 
 
 def has_a_volume(model: str, *, is_kept: bool) -> str:

@@ -12,8 +12,8 @@ from idunno.worker.core.process_spec import ProcessSettings
 from idunno.worker.tasks import scorers
 
 
-@pytest.mark.parametrize(("ports", "runs"), [((), 1), ((443,), 0)])
-async def test_an_app_with_network_access_gets_no_rows_for_a_note(monkeypatch, ports, runs):
+@pytest.mark.parametrize(("ports", "has_volume", "runs"), [((), False, 1), ((443,), False, 0), ((), True, 0)])
+async def test_an_app_with_effects_gets_no_rows_for_a_note(monkeypatch, ports, has_volume, runs):
     state, file, session = MagicMock(), MagicMock(), AsyncMock()
     state.lease.options = options.encode(options.Options())
     host = state.host.return_value
@@ -22,6 +22,7 @@ async def test_an_app_with_network_access_gets_no_rows_for_a_note(monkeypatch, p
         ProcessSettings(ports=ports),
         False,
     )
+    host.restarts.volumes.is_needed.return_value = has_volume
     host.cost = MagicMock(estimate=Cost(), needs_probe=lambda rows: False, task_us=lambda rows: 0)
     file.request.return_value = Run("input", "csv", 0, 8, "output")
     session.count.return_value = RowCount(100, "2")
