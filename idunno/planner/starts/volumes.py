@@ -10,7 +10,7 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.findings import Finding, Gain, Kind, Remedy
-from idunno.models.hosted.changed_files import is_data
+from idunno.models.hosted.file_kinds import DATA, FileKinds
 from idunno.models.hosted.volumes import check_volume
 from idunno.models.known import weights
 from idunno.planner.starts.recipes import Recipe
@@ -39,7 +39,8 @@ def unmounted(
     is_read_only = "ro" in ",".join(modes).split(",") or _NOT_WRITTEN.fullmatch(target)
     # A worker has no internet to fill a cache.
     has_downloads = in_container and not is_read_only and bool(_DOWNLOAD_CACHE.search(target))
-    is_written = not (is_read_only or has_code or "$" in target) and (has_downloads or is_data(f"{target}/file"))
+    has_data = FileKinds(workdir.strip("/"), "", in_container=True).of(f"{target}/file".lstrip("/")) is DATA
+    is_written = not (is_read_only or has_code or "$" in target) and (has_downloads or has_data)
     lacks_files = is_read_only or (is_bind and (has_code or has_downloads or (inside and path.startswith("/"))))
 
     def finding(consequence: str, remedy: Remedy) -> Finding:

@@ -13,9 +13,9 @@ class _Layout(NamedTuple):
     """A store whose entries have fixed names."""
 
     markers: tuple[str, ...]
-    """A folder has the store if it has all of these names."""
+    """A folder has the store if it has all of these names. They are members, so a copy has them."""
     members: str
-    """A pattern for the names of its data, without locks, sockets, pid files and an app's code."""
+    """A pattern for the names of its data, without sockets, pid files and an app's code."""
     logs: str = ""
     """A pattern for the members that hold data, but are named like a log."""
 
@@ -28,11 +28,11 @@ _LAYOUTS: Final = (
     _Layout(("raft_state.json",), r"raft_state\.json|collections|aliases"),  # Qdrant's server
     _Layout(("_versions",), r"data|_(versions|transactions|indices|deletions|refs|latest\.manifest)"),  # Lance
     _Layout(("_delta_log",), r"_delta_log|part-.+\.parquet|.+=.*"),
-    _Layout(("MAIN_WRITELOCK",), r"_MAIN_\d+\.toc|MAIN_\w+\.\w+"),  # Whoosh
+    _Layout(("MAIN_WRITELOCK",), r"_MAIN_\d+\.toc|MAIN_(WRITELOCK|\w+\.\w+)"),  # Whoosh
     _Layout((".managed.json",), r"(\.managed|meta)\.json|[\da-f]{32}\..+"),  # Tantivy
-    _Layout(("node.lock", "_state"), r"_state|indices|nodes"),  # Elasticsearch
+    _Layout(("_state", "indices"), r"_state|indices|nodes"),  # Elasticsearch
     _Layout(  # LevelDB and RocksDB
-        ("CURRENT", "LOCK"),
+        ("CURRENT",),
         r"CURRENT|IDENTITY|\d+\.(log|ldb|sst|blob)|(MANIFEST|OPTIONS)-\d+|rocksdict-config\.json",
         logs=r"\d{6,}\.log",
     ),

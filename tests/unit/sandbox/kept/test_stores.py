@@ -14,7 +14,7 @@ STORES = [  # the members, and the store's other files
     ("docstore.json index_store.json graph_store.json default__vector_store.json", ""),
     ("meta.json collection", ".lock"),
     ("_versions _transactions data", ""),
-    ("_MAIN_1.toc MAIN_nfvyd60tg9non4dw.seg", "MAIN_WRITELOCK"),
+    ("_MAIN_1.toc MAIN_nfvyd60tg9non4dw.seg MAIN_WRITELOCK", ""),
     ("CURRENT IDENTITY MANIFEST-000005 OPTIONS-000007 000008.log 000009.sst", "LOCK LOG"),
     ("PG_VERSION base global pg_wal pg_hba.conf postgresql.conf postgresql.auto.conf", "postmaster.pid"),
     ("WiredTiger WiredTiger.wt WiredTiger.turtle collection-0.wt journal", "WiredTiger.lock mongod.lock"),
@@ -26,6 +26,7 @@ STORES = [  # the members, and the store's other files
 @pytest.mark.parametrize(("members", "others"), STORES)
 def test_a_store_has_its_files_and_no_code(members, others):
     assert stores_in([*members.split(), *others.split(), *CODE]) == [set(members.split())]
+    assert stores_in(members.split()) == [set(members.split())]
 
 
 def test_mysql_fills_its_folder():
