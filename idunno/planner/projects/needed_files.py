@@ -27,7 +27,6 @@ _CREATES_TABLES: Final = re.compile(
 )
 _WRITES: Final = re.compile(r"""\.to_(csv|parquet|excel|feather)\(|open\(.*["'][awx][bt+]*["']|urlretrieve\(""")
 _CHECKS: Final = re.compile(r"\b(exists|is_?file)\b|except\b.*\b(FileNotFound|OS|IO|Operational|sqlite3\.)Error")
-_DJANGO_QUERIES: Final = re.compile(r"\.objects\b|\(models\.Model\)|request\.session|login_required")
 _OTHER_DATABASE: Final = re.compile(r"(?i).*(database|postgres|sql).*|(.*_)?db(_.*)?")
 
 
@@ -75,6 +74,6 @@ class RunningCode:
             return False
         if is_database and any(map(_OTHER_DATABASE.fullmatch, supplied)):
             return False
-        if is_database and "INSTALLED_APPS" in "".join(texts):  # every new Django project names one
-            return any(map(_DJANGO_QUERIES.search, texts))
+        if is_database and "DATABASES" in naming:  # the load migrates Django's
+            return False
         return not (_CHECKS.search(naming) or (not is_database and _WRITES.search(naming)))

@@ -19,6 +19,8 @@ class AppContainer(Protocol):
     """Whether it has a cache directory or a volume, with what earlier versions have written."""
     threads_variable: str
     """After its start: the variable of the image or the owner that sets its threads, if any."""
+    failure: str
+    """Why its start has failed, whether or not it still runs; "" if no reason is known."""
 
     def start(
         self, variables: Mapping[str, str], settings: Container, own_ports: Sequence[int] = (), threads: int = 0

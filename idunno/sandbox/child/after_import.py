@@ -1,6 +1,6 @@
 """Patches modules once they are imported, without importing any for a model that never would.
 
-An image's Python 3.8 may run this too (client/fetching/container_receipts.py)."""
+An image's Python 3.7 may run this too (sandbox/migrations/, fetching/container_receipts.py)."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ import sys
 from collections.abc import Callable, Mapping
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from typing import TypeAlias
+    from typing import Final, TypeAlias
 
 Patch: TypeAlias = "Callable[[Any], None]"
 Patches: TypeAlias = "Mapping[str, Patch]"

@@ -12,13 +12,13 @@ from types import CodeType
 from typing import Final
 
 ONLY_SANDBOXED: Final = (
-    *("inputs", "ipc", "runner", "runtimes", "plugins/runtimes"),
+    *("inputs", "ipc", "runner", "runtimes", "plugins/runtimes", "sandbox/migrations"),
     *("features/refusals/runner", "features/training/runner", "worker/environments"),
 )
 """The code that the node does not import, and so does not compile."""
 OF_MODELS: Final = (
     *("base", "formats", "inputs", "ipc", "jobs", "models", "runner", "runtimes", "sandbox/child"),
-    *("plugins/__init__.py", "plugins/runtimes"),
+    *("plugins/__init__.py", "plugins/runtimes", "sandbox/migrations"),
     *("features/drift/runner.py", "features/secrets/runner.py", "features/replay/runner.py", "features/replay/core.py"),
     *("features/gpus/runner/sessions.py", "features/refusals/runner", "features/training/runner"),
     *("features/batches/core/lines.py", "scheduler/api/replay.py"),

@@ -4,6 +4,8 @@ The supervisor first sends the namespaces to join. Then each message is a line o
 
     runner      Start             CARDS                       STOP
     supervisor         Started           whether one is open         the exit status
+
+Before the exit status, the supervisor may send a string: why a migration has failed.
 """
 
 from __future__ import annotations
@@ -98,7 +100,7 @@ class SupervisedContainer:
         self._ended = threading.Event()
         self.has_gpus = bool(plan.cards)
         self.keeps_files = bool(plan.caches or plan.volume)
-        self.threads_variable = ""
+        self.threads_variable = self.failure = ""
         self._responses = queue.SimpleQueue[bool]()
 
     def start(
@@ -140,8 +142,11 @@ class SupervisedContainer:
 
     def _await_end(self) -> None:
         # A container dies with its supervisor.
-        while isinstance(message := json.loads(self._receive() or str(KILLED)), bool):
-            self._responses.put(message)
+        while isinstance(message := json.loads(self._receive() or str(KILLED)), (bool, str)):
+            if isinstance(message, str):
+                self.failure = message
+            else:
+                self._responses.put(message)
         self._status = message
         self._ended.set()
 

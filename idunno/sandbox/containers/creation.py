@@ -70,6 +70,7 @@ class ImageSettings(NamedTuple):
     working_directory: str = "/"
     command: Sequence[str] = ()
     variable_names: Sequence[str] = ()
+    layers: Sequence[str] = ()  # their folders in the enclosure
 
 
 class OciContainer(NamedTuple):
@@ -129,7 +130,9 @@ def run_options(
 
 
 def image_settings(enclosure: Enclosure, image: str) -> ImageSettings:
-    settings = json.loads(enclosure.podman("image", "inspect", "--format={{json .Config}}", "--", image))
+    parts = "--format=[{{json .Config}},{{json .GraphDriver.Data}}]"
+    settings, folders = json.loads(enclosure.podman("image", "inspect", parts, "--", image))
+    layers = ":".join((folders or {}).get(name, "") for name in ("UpperDir", "LowerDir"))
     homes = [one.removeprefix("HOME=") for one in settings.get("Env") or () if one.startswith("HOME=")]
     return ImageSettings(
         volumes=list(settings.get("Volumes") or ()),
@@ -139,6 +142,7 @@ def image_settings(enclosure: Enclosure, image: str) -> ImageSettings:
         working_directory=settings.get("WorkingDir") or "/",
         command=[*(settings.get("Entrypoint") or ()), *(settings.get("Cmd") or ())],
         variable_names=[one.partition("=")[0] for one in settings.get("Env") or ()],
+        layers=[one for one in layers.split(":") if one],
     )
 
 

@@ -101,8 +101,11 @@ class Quiet:
 
 
 def check_running(container: AppContainer, wait_s: float = 0) -> None:
-    """Raises ModelFailed if a container that is starting ends within this time."""
-    if (status := container.wait(wait_s)) is not None:
+    """Raises ModelFailed if a container that is starting has failed, or ends within this time."""
+    status = container.wait(wait_s)
+    if container.failure:
+        raise ModelFailed(container.failure)
+    if status is not None:
         hint = f": {_EXIT_HINTS[status]}" if status in _EXIT_HINTS else ""
         raise ModelFailed(f"the container ended with {exit_text(status)} before it answered a request{hint}")
 

@@ -81,7 +81,6 @@ def refused(files, *, container=False, path=".", **options):
     ("files", "name"),
     [
         ({"app.py": QUERY}, "dev.db"),
-        (DJANGO, "dev.db"),
         ({"app.py": f"{FLASK}read_csv(HERE / 'data' / 'labels.csv')"}, "data/labels.csv"),
     ],
 )
@@ -109,7 +108,7 @@ def test_so_must_one_that_a_model_needs(path):
         ({"app.py": f"{FLASK}open('data/labels.csv', 'a')"}, {}),
         ({"app.py": f"{FLASK}open('labels.csv')", "labels.csv": ""}, {}),
         ({"app.py": QUERY}, {"DATABASE_URL": "postgres://db/a"}),
-        (DJANGO | {"shop/urls.py": ""}, {}),
+        (DJANGO, {}),
     ],
 )
 def test_code_that_does_without_it_is_not_refused(files, env, container):
@@ -117,10 +116,10 @@ def test_code_that_does_without_it_is_not_refused(files, env, container):
 
 
 def test_a_migration_counts_only_where_it_runs():
-    files = DJANGO | {"Procfile": "release: python manage.py migrate\nweb: gunicorn shop.wsgi"}
+    files = {"app.py": QUERY, "Procfile": "release: flask db upgrade\nweb: gunicorn app:app"}
     assert refused(files) == refused(files, container=True) == ["dev.db"]
     assert not refused(files, container=True, release=True)
-    assert not refused({"Procfile": "web: python manage.py migrate && gunicorn shop.wsgi"}, container=True)
+    assert not refused({"Procfile": "web: flask db upgrade && gunicorn app:app"}, container=True)
 
 
 @pytest.mark.parametrize(

@@ -28,7 +28,7 @@ class FakeContainer:
 
     linked_ports = ()
     has_gpus = keeps_files = False
-    threads_variable = ""
+    threads_variable = failure = ""
 
     def __init__(self):
         with socket.create_server(("127.0.0.1", 0)) as free:
