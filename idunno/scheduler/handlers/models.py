@@ -125,7 +125,7 @@ def check_batch_size(batch_size: int) -> int:
 
 
 type CheckDeploy = Callable[[DeployModel, Actor, float], Awaitable[None]]
-"""Refuses a version that changes files which the app has changed too, within a timeout in seconds."""
+"""Refuses a version that changes files which the app has changed too. It gets a timeout."""
 
 
 @dataclass

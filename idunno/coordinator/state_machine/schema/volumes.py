@@ -164,7 +164,7 @@ class ReplaceFiles(InEpoch, frozen=True, tag="replace-files"):
 
 
 class EndReplacement(InEpoch, frozen=True, tag="end-replacement"):
-    """The holder has copied the old files and replaced them. An error says what has become of them."""
+    """The holder has copied the old files and replaced them. An error says how far it got."""
 
     request: str
     error: str = ""

@@ -18,7 +18,7 @@ async def settle_conflicts(
     confirm: Callable[[str], None] | None,
     warn: Callable[[str], None],
 ) -> None:
-    """Before a version with these stored files. Without `confirm`, the deploy is confirmed already."""
+    """Before a version with these stored files. Without `confirm`, it is confirmed already."""
     effect = await _effect(client, Compare(model, files=files), "the new version")
     if effect and confirm is not None:
         confirm(f"leave {effect}")

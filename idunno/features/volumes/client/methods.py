@@ -114,7 +114,7 @@ class Volumes(Base):
             log.warning("warning: the new files have no copy yet, so keep %s: %s", top, error)
 
     async def reset_volume(self, model: str, *paths: str, yes: bool = False) -> list[str]:
-        """Give up what an app has done to these kept files or folders, so that it has the shipped ones.
+        """Give an app the shipped files or folders at these paths, in the place of its own.
 
         A file that its version does not ship is deleted, and one that the app has deleted is back.
         The other files of a store, such as SQLite's journals, go too. The app stops, its present

@@ -8,7 +8,7 @@ _TOPS: Final = {"~": "_home", "": "_root"}
 
 
 def name_of(path: str) -> str:
-    """`./data/` is `data`, `~/x` is `_home/x`, and `/x` is `_root/x`. "": it names no file in a top folder."""
+    """`./data/` is `data`, `~/x` is `_home/x`, and `/x` is `_root/x`. `.`, `~` and `/` are ""."""
     first, *rest = path.split("/")
     parts = [part for part in rest if part not in ("", ".")]
     if first in _TOPS:

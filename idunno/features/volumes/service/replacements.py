@@ -1,4 +1,4 @@
-"""Begins a restore, upload or reset on a living holder, and follows it until the app serves again."""
+"""Begins a restore, upload or reset on a living holder, and follows it until the app serves."""
 
 from __future__ import annotations
 

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from idunno.base.errors import Conflict, NotFound, PermissionDenied
+from idunno.base.errors import Conflict, InvalidArgument, NotFound, PermissionDenied
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import kept_copies
 from idunno.coordinator.state_machine.schema import volumes as v
@@ -161,6 +161,17 @@ def test_a_replacement_excludes_other_changes_until_its_own_report(world):
         assert refused(world, command) is Conflict
     with pytest.raises(Conflict):
         deploy(world, NO_ACCESS)
+
+
+def test_a_reset_names_plain_paths_and_is_open_until_its_report(world):
+    for names in (("",), ("../x",), ("/x",), ("x" * 2_000,), tuple(map(str, range(101)))):
+        assert refused(world, v.ReplaceFiles(*now(world), reset=names)) is InvalidArgument
+    reset = v.ReplaceFiles(*now(world), reset=("x",))
+    assert refused(world, reset, BOB) is PermissionDenied
+    world.do(reset, request="r1")
+    assert refused(world, reset) is Conflict
+    by_holder(world, v.EndReplacement, "r1")
+    assert volume(world).open_replacement is None
 
 
 def test_an_upload_is_the_callers_own_and_reaches_no_secrets_of_another(world):
