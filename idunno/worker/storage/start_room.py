@@ -5,7 +5,6 @@
 from __future__ import annotations
 
 import os
-import tempfile
 from pathlib import Path
 from typing import Final
 
@@ -40,6 +39,8 @@ def check_stop_and_start(directory: str | Path, copied: Path | None = None, othe
 
 
 def _check(directory: str | Path, size: int, inodes: int) -> None:
+    import tempfile  # it would slow the node's start
+
     if why := _lack(directory, size, inodes):
         raise NoRoomToStart(f"the worker's disk {why}: free some space there")
     try:

@@ -13,7 +13,6 @@ from idunno.worker.hosting import restarts
 from idunno.worker.hosting.model_code import ModelCode
 from idunno.worker.hosting.restarts import Restarts, SettingsSource
 from idunno.worker.processes import reasons
-from idunno.worker.storage import start_room
 from idunno.worker.storage.start_room import NoRoomToStart, check_start, check_stop_and_start
 from tests.support.worker import until
 from tests.unit.worker.hosting.support import full_world
@@ -91,6 +90,6 @@ def test_a_disk_with_free_bytes_may_still_take_no_file(tmp_path, monkeypatch):
     with pytest.raises(NoRoomToStart, match="3 more files"):
         check_start(tmp_path)
     has_free(monkeypatch, 10**12)
-    monkeypatch.setattr(start_room.tempfile, "TemporaryFile", exceed_quota)
+    monkeypatch.setattr("tempfile.TemporaryFile", exceed_quota)
     with pytest.raises(NoRoomToStart, match="quota"):
         check_start(tmp_path)
