@@ -38,8 +38,6 @@ class Kind(StrEnum):
     UNSETTLED = "unsettled"  # only its owner can decide it, so a deploy is refused
     GUESS = "guess"  # from its source code
     # What a run has shown.
-    CHANGED_FILES = "changed files"
-    DATABASE = "database"  # it is open, but may be only read
     FAILED_LOAD = "failed load"
     REFUSED_CALL = "refused call"  # a connection or a download
     REFUSED_PROGRAM = "refused program"

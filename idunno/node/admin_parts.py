@@ -6,6 +6,7 @@ from functools import partial
 
 from idunno.features.audit.service import AuditService
 from idunno.features.dashboard.service.service import DashboardService
+from idunno.features.discarded.service import unkept
 from idunno.features.doctor.service.check import ClusterCheck, connect_to_peer
 from idunno.features.doctor.service.steps import CheckSteps
 from idunno.features.domain.service.handlers import DomainService
@@ -66,6 +67,8 @@ class AdminParts(Parts):
             self.healer,
             None if self.serving is None else self.serving.gateway,
         )
+        if (sets := self.user_code.discarded) is not None:
+            report.data_problems = partial(unkept.problems, self.machine, sets, name)
         report.link_problems = self.link_monitor.problems
         if self.serving is not None:
             report.address_problems = self.serving.problems

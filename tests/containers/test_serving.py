@@ -19,8 +19,6 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if self.path == "/kill":
             print("asked to die")
             os.kill(os.getpid(), 9)
-        if self.path == "/write":
-            os.system("date > /rows.db")
         if self.path == "/quote":
             time.sleep(0.3)
             return self.send_error(500)
@@ -100,13 +98,6 @@ def test_a_kept_release_follows_the_procfile_and_its_failure_leaves_the_old_vers
     assert requests.get(f"{gateway}/web/released/", timeout=60).ok
     assert client.deploy("released", project, release=False).state == "deployed"
     client.undeploy("released")
-
-
-def test_files_that_would_be_lost_are_named(cluster, client, gateway, project):
-    client.deploy("writes", project, container=True)
-    assert requests.get(f"{gateway}/web/writes/write", timeout=60).ok
-    until(lambda: "/rows.db" in str(cluster.command("models", "writes")), "the warning")
-    client.undeploy("writes")
 
 
 def test_a_500_has_a_route_the_apps_time_and_a_hint(cluster, client, project):

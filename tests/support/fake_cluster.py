@@ -19,6 +19,7 @@ from idunno.coordinator import api as coordinator
 from idunno.features.accuracy import api as accuracy
 from idunno.features.config.api import GET_CONFIG, StoredConfig
 from idunno.features.dashboard import api as dashboard
+from idunno.features.discarded import api as discarded
 from idunno.features.domain.api import HOSTS, Hosts
 from idunno.features.drift import api as quality
 from idunno.features.execution.api import MODEL_PARTS, ModelParts
@@ -465,6 +466,8 @@ HANDLERS: list[tuple[Method[Any, Any], Callable[[World, Any], Any]]] = [
     (coordinator.OWNED, lambda world, call: coordinator.Owned()),
     (owners.DEPARTURE, lambda world, call: owners.Departure()),
     (owners.OWNERS, lambda world, call: owners.OwnerPage([])),
+    (discarded.SETTLE_FILES, lambda world, call: discarded.Settled()),
+    (discarded.NODE_APPS, lambda world, call: discarded.NodeApps()),
     (volumes.VOLUMES, lambda world, call: volumes.VolumeList([])),
     (volumes.CONFLICTS, lambda world, call: volumes.Paths()),
     (volumes.PATH_CHANGE, lambda world, call: volumes.PathChange()),

@@ -204,11 +204,14 @@ def up(
 @click.option("--yes", is_flag=True, help="Confirm --purge, as --dir does in a script.")
 def down(directory: str | None, purge: bool, yes: bool) -> None:
     """Stop the cluster of this machine. Its data stays, and `idunno up` starts it again."""
+    from idunno.features.discarded.cli import before_down
     from idunno.node.admin import up_and_down
     from idunno.node.directory.holder import ELSEWHERE
 
     where = local_directory(directory)
     what = _purged(where, named=directory is not None, yes=yes) if purge else ""
+    if not purge:
+        before_down(where)
     response = up_and_down.down(where, purge)
     _warn_of_kills(response)
     result(response, _stopped(response, where, what))

@@ -33,8 +33,7 @@ from idunno.features.config.api import Setting, StoredConfig
 from idunno.features.config.client import config_of, stored_config
 from idunno.features.config.core import CONFIG
 from idunno.features.discarded.api import DiscardedReport
-from idunno.features.discarded.client.endings import report_of
-from idunno.features.discarded.client.words import set_lines
+from idunno.features.discarded.client.takeover import report_of
 from idunno.features.drift import cli as drift
 from idunno.features.execution import cli as hints
 from idunno.features.execution.api import ModelParts
@@ -46,7 +45,7 @@ from idunno.features.refusals.client import command_advice, sandbox_warnings
 from idunno.features.replicas.client import HOW_TO_REPLICATE
 from idunno.models.batching import Mode
 from idunno.models.fetched import listing
-from idunno.models.findings import Finding, from_json
+from idunno.models.findings import from_json
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.containers import Container
 from idunno.models.hosted.needs import CPU, Needs
@@ -102,7 +101,6 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         fetched, fetched_json = await _fetched(cluster, stored) if stored and may_run_code else ([], {})
         warnings = await sandbox_warnings(cluster, found.model, found.version) if may_run_code else []
         sets = await report_of(cluster, found.model) if stored and (app or name.has_volume) else DiscardedReport()
-        warnings += map(Finding.plain, () if config.ephemeral else set_lines(found.model, sets))
         unopened: list[str] = []
         await warn_of_unopened_gpus(cluster, info, unopened.append)
         why, ended = _why_not_serving(info), await cluster.process_ends(info.model)

@@ -8,9 +8,10 @@ from typing import Final
 
 from idunno.base.errors import Conflict
 from idunno.base.text import escaped, some_of
-from idunno.client.connection.base import Base, Deadline, log
-from idunno.coordinator.api import Member
-from idunno.features.discarded.client.endings import before_nodes_end
+from idunno.client.connection.base import Base, Deadline
+from idunno.coordinator.api import STATUS, Member, Status
+from idunno.features.discarded.api import UNKEPT_DATA
+from idunno.features.discarded.client.settling import settle_node
 from idunno.features.volumes.api import VolumeInfo
 from idunno.features.volumes.client import volumes_of
 from idunno.features.volumes.client.path_changes import warn_of_paths
@@ -22,10 +23,12 @@ disk hangs."""
 
 async def confirm_leaving(client: Base, node: str, members: Sequence[Member], *, yes: bool) -> None:
     """Raises Conflict."""
-    apps = await before_nodes_end(client, log.warning, leaving=node)  # it may add a volume, which moves too
+    settled = await settle_node(client, node)  # an app may get a volume, which moves too
     if yes:
         return
-    effects = [f"permanently delete the files that {some_of(apps)} has outside a volume"] if apps else []
+    names = _names(node, members)
+    apps = [model for model, one in settled.items() if names & {*one.unchecked, *(data.node for data in one.unkept)}]
+    effects = [_deletion(apps)] if apps else []
     if moved := [one.model for one in await _held(client, node, members) if await warn_of_paths(client, one.model)]:
         effects.append(f"change the paths of {some_of(moved)}")
     if effects:
@@ -34,7 +37,10 @@ async def confirm_leaving(client: Base, node: str, members: Sequence[Member], *,
 
 async def confirm_removal(client: Base, node: str, members: Sequence[Member]) -> None:
     """For a node that is down. Raises Conflict."""
-    effects = [await _files_at_stake(client, node)]
+    effects, names = [await _files_at_stake(client, node)], _names(node, members)
+    problems = (await client._call(STATUS, Status(every_problem=True))).attention
+    if apps := [one.model for one in problems if one.kind == UNKEPT_DATA and one.node in names]:
+        effects.append(_deletion(apps))
     for volume in await _held(client, node, members):
         if volume.state == "away":
             lost = f"all writes since {volume.copies[0].time} to" if volume.copies else "all files of"
@@ -43,8 +49,16 @@ async def confirm_removal(client: Base, node: str, members: Sequence[Member]) ->
         client._confirm(f"{action} (starting {node} once more avoids that)", yes=False, refusal=Conflict)
 
 
+def _deletion(apps: Sequence[str]) -> str:
+    return f"permanently delete the files that {some_of(apps)} has outside a volume (see `idunno status`)"
+
+
+def _names(node: str, members: Sequence[Member]) -> set[str]:
+    return {member.name for member in members if node in (member.name, member.id)}
+
+
 async def _held(client: Base, node: str, members: Sequence[Member]) -> list[VolumeInfo]:
-    names = {member.name for member in members if node in (member.name, member.id)}
+    names = _names(node, members)
     return [volume for volume in await volumes_of(client) if volume.node in names]
 
 

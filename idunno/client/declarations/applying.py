@@ -29,6 +29,7 @@ from idunno.client.declarations.stops import stays_stopped, stop_steps
 from idunno.client.deploy import removals
 from idunno.features.accuracy.api import TRACK, Track, Tracking
 from idunno.features.config.client import config_of
+from idunno.features.discarded.client.settling import settle_files
 from idunno.features.streams.api import STREAMS, StreamSpec
 from idunno.features.streams.core.specs import check_beside
 from idunno.features.volumes.client import volumes_of
@@ -144,15 +145,15 @@ async def _undeploy_steps(cluster: Client, deployed: Mapping[str, ModelInfo], ke
     planned = []
     for name in sorted({name for name, info in deployed.items() if info.owner == me} - kept):
         stored = await cluster._call(STORED_MODEL, ByVersion(name))
-        if stored.owner == me and await volumes_of(cluster, name):
+        if stored.owner != me:
+            continue
+        settled = await settle_files(cluster, name)
+        if await volumes_of(cluster, name):
             raise Conflict(
                 f"{name} is not in the file, but has files in a volume, which `apply` never deletes: add the model to "
                 f"the file, or run `idunno undeploy {name} --delete-volume`"
             )
-        if stored.owner == me:
-            planned.append(
-                await removals.with_files(cluster, removals.removal_of(stored, await config_of(cluster, name)))
-            )
+        planned.append(removals.with_files(removals.removal_of(stored, await config_of(cluster, name)), settled))
     for name, owner in (await claimed_names(cluster, deployed)).items():
         if owner == me and name not in kept:
             planned.append(removals.of_settings(name))

@@ -263,13 +263,15 @@ class Models(Base):
 
         >>> await cluster.restart("churn")
         """
+        from idunno.features.discarded.client.settling import keeping_files
         from idunno.features.stops.client import reporting_kills
 
         info = await self._call(GET_MODEL, GetModel(model))
         if len(info.replicas) == 1:
             log.warning("warning: an outage of %s begins: its only replica stops, and loads again on its GPU", model)
-        async with reporting_kills(self, model, log.warning):
-            restarted = await self._call(RESTART, ByModel(model), self._deadline(RESTART_S))
+        deadline = self._deadline(RESTART_S)
+        async with keeping_files(self, model, deadline), reporting_kills(self, model, log.warning):
+            restarted = await self._call(RESTART, ByModel(model), deadline)
         await warn_of_unopened_gpus(self, info, log.warning)
         return restarted.nodes
 
@@ -283,10 +285,11 @@ class Models(Base):
         >>> await cluster.stop("digits")
         >>> await cluster.start("digits")
         """
+        from idunno.features.discarded.client.settling import keeping_files
         from idunno.features.stops.client import awaiting_exits
 
-        warn = told or log.warning
-        async with awaiting_exits(self, model, warn, self._deadline(DEPLOY_S)):
+        warn, deadline = told or log.warning, self._deadline(DEPLOY_S)
+        async with keeping_files(self, model, deadline), awaiting_exits(self, model, warn, deadline):
             info = await self._change_routes(SET_STOPPED, StopModel(model, True, new_request()))
         await await_last_copy(self, model, warn)
         return info
@@ -299,7 +302,8 @@ class Models(Base):
 
         >>> (await cluster.start("digits")).state
         """
-        from idunno.client.deploy.waiting import until_deployed, until_loaded
+        from idunno.client.deploy.waiting import until_deployed
+        from idunno.client.serving.first_load import until_loaded
         from idunno.models.timeouts import GPU_LOAD_S
 
         load_s, deadline = (await config_of(self, model)).load_timeout, self._deadline(DEPLOY_S)
@@ -323,6 +327,7 @@ class Models(Base):
         from idunno.client.deploy.waiting import until_deployed
         from idunno.client.serving.stored import serving_version
         from idunno.features.config.client.lasting import keep_for_name
+        from idunno.features.discarded.client.settling import await_last_writes, settle_files
         from idunno.features.stops.client import reporting_kills
         from idunno.features.volumes.client.conflicts import warn_of_conflicts
         from idunno.features.volumes.client.notices import explaining_files
@@ -334,6 +339,7 @@ class Models(Base):
         serving = await serving_version(self, model)
         if serving is not None and (to or not serving.history.coming) and (to or serving.before) in serving.versions:
             await keep_for_name(self, model, to or serving.before)
+        settled = await settle_files(self, model)
         info = await self._call(ROLLBACK, RollbackModel(model, new_request(), to or 0), deadline)
         if info.causes_outage:
             log.warning("%s", gpu_outage_in_words(model))
@@ -343,9 +349,10 @@ class Models(Base):
             reporting_setup(self, info, deadline, log.info, log.warning, (), shows_log=bool(info.gpus)),
         ):
             info = await until_deployed(self, info, deadline, None)
+        await await_last_writes(self, model, settled, deadline)
         await warn_of_unopened_gpus(self, info, log.warning)
         if serving is not None:
-            await warn_of_conflicts(self, model, serving.version, info.version)
+            await warn_of_conflicts(self, model, serving.settings.version, info.version)
         if owner not in ("", info.owner):
             log.warning("%s", new_owner_in_words(model, owner, info.owner))
         return info
@@ -361,14 +368,17 @@ class Models(Base):
         """
         from idunno.client.deploy.checking import confirm_promotion
         from idunno.client.deploy.waiting import until_deployed
+        from idunno.features.discarded.client.settling import confirm_ending, keeping_files
         from idunno.features.stops.client import reporting_kills
 
         deadline = self._deadline(DEPLOY_S)
         owner = await owner_of(self, model)
         await confirm_promotion(self, model, yes=yes or percent == 0)
-        info = await self._call(PROMOTE, PromoteVersion(model, percent, new_request()), deadline)
-        async with reporting_kills(self, model, log.warning, deadline):
-            info = await until_deployed(self, info, deadline, None)
+        async with keeping_files(self, model, deadline) as settled:
+            confirm_ending(self, model, settled, yes=yes or percent < 100)
+            info = await self._call(PROMOTE, PromoteVersion(model, percent, new_request()), deadline)
+            async with reporting_kills(self, model, log.warning, deadline):
+                info = await until_deployed(self, info, deadline, None)
         if owner not in ("", info.owner):
             log.warning("%s", new_owner_in_words(model, owner, info.owner, is_later=percent < 100))
         return info
@@ -430,6 +440,8 @@ class Models(Base):
 
     async def _removal(self, model: str) -> Removal:
         """Raises what an undeploy would raise."""
+        from idunno.features.discarded.client.settling import settle_files
+
         await self._call(CHECK_UNDEPLOY, ByModel(model))
         name = await stored_config(self, model)
         try:
@@ -442,6 +454,7 @@ class Models(Base):
         streams = (await self._call(STREAMS, Empty())).streams
         schedules = (await self._call(SCHEDULES, Empty())).schedules
         models = {one.model: one for one in await self.models()}
+        settled = await settle_files(self, model)
         has_volume = bool(await volumes_of(self, model))
         removal = removals.removal_of(
             stored,
@@ -453,7 +466,7 @@ class Models(Base):
             has_volume=has_volume,
             links=stored.linked_from,
         )
-        return await removals.with_files(self, removal)
+        return removals.with_files(removal, settled)
 
     async def models(self, *, own: bool = False) -> list[ModelInfo]:
         """List the models, sorted by name.

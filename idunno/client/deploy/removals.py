@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from idunno.base.errors import Conflict
 from idunno.base.ids import application_named
 from idunno.base.text import some_of
-from idunno.client.connection.base import Base
+from idunno.features.discarded.api import Settled
 from idunno.features.schedules.api import ScheduleSpec
 from idunno.features.streams.api import StreamSpec
 from idunno.models.hosted.config import ModelConfig
@@ -18,6 +18,7 @@ from idunno.scheduler.api.applications import Removal, StoredModel
 
 SETTINGS: Final = "settings"
 VOLUME: Final = "volume"
+FILES_MAX: Final = 16
 
 
 def of_settings(model: str) -> Removal:
@@ -61,11 +62,10 @@ def removal_of(
     return Removal(model, stored.versions, also_deleted, list(applications), callers, scheduled, list(links))
 
 
-async def with_files(client: Base, removal: Removal) -> Removal:
-    """With the files that its app has written outside a volume."""
-    from idunno.features.discarded.client.endings import files_of  # it would slow other commands
-
-    return replace(removal, files=await files_of(client, removal.model))
+def with_files(removal: Removal, settled: Settled) -> Removal:
+    """With a few of the files that its app has written, and that no volume has."""
+    files = (file for one in settled.unkept for file in one.files or [f"some on {one.node}"])
+    return replace(removal, files=list(dict.fromkeys(files))[:FILES_MAX])
 
 
 def deleted_in_words(removal: Removal) -> str:

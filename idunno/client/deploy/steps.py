@@ -21,6 +21,8 @@ from idunno.client.deploy.request import DeployRequest, Listener
 from idunno.client.deploy.submitting import attach_reference, submit_version, upload_files
 from idunno.client.deploy.waiting import await_version
 from idunno.client.serving.model_files import confirm_taking
+from idunno.features.discarded.api import Settled
+from idunno.features.discarded.client.settling import await_last_writes, confirm_ending, settle_files
 from idunno.features.secrets.client.deploying import with_secrets
 from idunno.models.timeouts import GPU_LOAD_S
 from idunno.planner.projects.survey import surveying
@@ -56,6 +58,7 @@ async def _attempt(client: Base, request: DeployRequest, listener: Listener) -> 
 
 async def _steps(client: Base, given: DeployRequest, kept: Kept, listener: Listener, hint: Hint) -> ModelInfo:
     request = kept.request
+    settled = await _settle(client, request, listener)
     checked = await check_request(client, request)
     hint.set_config(checked.provisions.config)
     forewarning = Forewarning(client, request, hint, listener)
@@ -91,9 +94,19 @@ async def _steps(client: Base, given: DeployRequest, kept: Kept, listener: Liste
 
             await stops.enter_async_context(reporting_kills(client, request.model, listener.warn, deadline))
         info = await await_version(client, plan, submitted, deadline, listener)
+    if not request.rollout.is_trial:
+        await await_last_writes(client, request.model, settled, deadline)
     await report_version(client, plan, info, submitted.former_owner, deadline, listener)
     await attach_reference(client, request, info.version, listener)
     return info
+
+
+async def _settle(client: Base, request: DeployRequest, listener: Listener) -> Settled:
+    """Later steps depend on a volume, and nobody waits through a build for a prompt."""
+    settled = await settle_files(client, request.model)
+    with listener.pausing():
+        confirm_ending(client, request.model, settled, yes=request.yes or request.rollout.is_trial)
+    return settled
 
 
 def _loads_s(plan: VersionPlan) -> float:

@@ -36,8 +36,7 @@ from idunno.models.known.credentials import redacted
 from idunno.models.known.pythons import SUPPORTED
 from idunno.planner.runs.options import ProjectOptions
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
-from idunno.scheduler.api.calls import GET_MODEL, ByModel, DeployModel, GetModel, ModelInfo, unanswered_replay
-from idunno.scheduler.api.setup import TRY_LOAD
+from idunno.scheduler.api.calls import GET_MODEL, DeployModel, GetModel, ModelInfo, unanswered_replay
 
 if TYPE_CHECKING:
     from idunno.client.deploy.planning import VersionPlan
@@ -131,15 +130,6 @@ async def until_deployed(
         if new == info:
             await asyncio.sleep(POLL_PAUSE_S)
         info = new
-
-
-async def until_loaded(client: Base, model: str, deadline: Deadline) -> None:
-    """For a start, since the settings or files may have changed during the stop. Raises
-    ModelFailed, DeadlineExceeded."""
-    while waits_for := (await client._call(TRY_LOAD, ByModel(model))).waits_for:
-        if deadline.remaining_s <= 0:
-            raise DeadlineExceeded(f"{model} is started, but not loaded after {deadline.total_s:g} s: {waits_for}")
-        await asyncio.sleep(POLL_PAUSE_S)
 
 
 async def _is_repeated_by(client: Base, sent: DeployModel, version: int) -> bool:

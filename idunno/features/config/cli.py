@@ -89,8 +89,8 @@ class _Changes(TypedDict, total=False):
 @repeated(
     "--volume", "volumes", metavar="PATH", help="Keep this folder or file of the app through deploys. May be repeated."
 )
-@click.option("--ephemeral", is_flag=True, help="Its files outside a volume need not last: do not warn of them.")
-@click.option("--volume-size", type=TEXT, metavar="SIZE", help="The limit of those files together. Default: 10GB.")
+@click.option("--ephemeral", is_flag=True, help="Keep nothing that the app writes, except in the paths of --volume.")
+@click.option("--volume-size", type=TEXT, metavar="SIZE", help="The limit of all files that it keeps. Default: 10GB.")
 @repeated(
     "--cache-dir",
     "cache_dirs",

@@ -1,4 +1,4 @@
-"""The RPCs for discarded files. Those of clients are stable: fields may only be added."""
+"""The RPCs for discarded files. Their messages must stay readable for the last release."""
 
 from __future__ import annotations
 
@@ -7,22 +7,22 @@ from typing import Final
 import msgspec
 
 from idunno.features.volumes.api import DiscardedSet
+from idunno.scheduler.api.calls import ByModel
 from idunno.wire.calls import Empty, Method, Role
+
+UNKEPT_DATA: Final = "unkept-data"
+"""The kind of problem for data that only a process or a set has."""
 
 
 class AskSets(msgspec.Struct, frozen=True):
     model: str
-    with_own_paths: bool = False  # that takes a moment
 
 
 class DiscardedReport(msgspec.Struct, frozen=True):
     sets: list[DiscardedSet] = []  # the oldest first
     running: list[str] = []  # the nodes of the processes that will leave a set
     ending: list[str] = []  # the nodes of those that are about to
-    short_of_disk: list[str] = []  # of the running ones
     unknown: list[str] = []  # the nodes that are down or silent
-    why_no_takeover: str = ""  # "": a new path of a volume would get the app's files
-    own_paths: list[str] = []  # those for which its volume has files already, also if they are unset
 
 
 class BySet(msgspec.Struct, frozen=True):
@@ -39,10 +39,28 @@ class NodeApps(msgspec.Struct, frozen=True):
 
     running: list[str] = []
     with_sets: list[str] = []
-    unknown: list[str] = []  # the nodes that are silent
+
+
+class UnkeptData(msgspec.Struct, frozen=True):
+    """The data of one process or set, which no volume has."""
+
+    node: str
+    files: list[str] = []  # a few, if the caller may read them
+    refusal: str = ""  # of a running process whose data should be kept: why it is not
+
+
+class Settled(msgspec.Struct, frozen=True):
+    """Empty unless the caller owns the model, or is an admin."""
+
+    has_volume: bool = False
+    may_gain_volume: bool = False  # it has none, and would get one for its first data
+    unkept: list[UnkeptData] = []
+    unchecked: list[str] = []  # the nodes with a process that they have not checked
 
 
 DISCARDED: Final = Method("discarded.list", AskSets, DiscardedReport, Role.USER, provisional=True)
 READ_SET: Final = Method("discarded.read", BySet, Empty, Role.USER, provisional=True)
 """Its stream is the set, in the format of a volume's copy."""
 NODE_APPS: Final = Method("discarded.apps", ByNode, NodeApps, Role.ADMIN, provisional=True)
+SETTLE_FILES: Final = Method("discarded.settle", ByModel, Settled, Role.USER, provisional=True)
+"""It only hastens what the workers do by themselves."""

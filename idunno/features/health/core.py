@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from idunno.base.text import sentence
 from idunno.coordinator.api import Attention
+from idunno.features.discarded.api import UNKEPT_DATA
 from idunno.features.doctor.core.findings import RENEW_DAYS, RENEW_STEP
 from idunno.models.hosted.devices import UNOPENED
 
@@ -20,6 +21,7 @@ REPORTED_KINDS: Final = frozenset(
         "model-settings",
         "gpu-unused",
         "state-lost",
+        UNKEPT_DATA,
         "drift",
         "certificate",
         "system-limit",

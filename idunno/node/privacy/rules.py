@@ -55,6 +55,7 @@ CHECKED_BY_HANDLER: Final = frozenset(
     coordinator.propose audit.ls trace.get trace.join location.ls network.ls
     accuracy.metrics accuracy.score accuracy.segment accuracy.segments accuracy.track
     application.rm application.set config.restarts config.set dataset.report discarded.list discarded.read
+    discarded.settle
     batch.add-file batch.cancel batch.delete-file batch.get batch.get-file batch.ls batch.ls-files
     block.read block.write dashboard.model dashboard.requests dashboard.watch
     file.abort file.begin file.commit file.delete file.empty-trash file.ls file.put-small file.restore

@@ -50,6 +50,7 @@ KINDS: Final = {
     "model-settings": ("models run with earlier settings", "idunno models"),
     "gpu-unused": ("containers have not opened their GPUs", "idunno members"),
     "state-lost": ("apps have lost their state for lack of memory", "idunno assignments"),
+    "unkept-data": ("apps have data that is not kept", "idunno models"),
     "model-workers": ("models have too few workers", "idunno models"),
     "volume-full": ("volumes are full", "idunno volume ls"),
     "volume-copy": ("volumes cannot be copied", "idunno volume ls"),

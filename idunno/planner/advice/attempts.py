@@ -7,7 +7,6 @@ import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final
 
 from idunno.models.findings import Finding, Kind
 from idunno.models.kinds import FoundModel
@@ -21,9 +20,6 @@ from idunno.planner.builds.versions import container_version
 from idunno.planner.projects.find import find_project
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.runs.supplied import unsupplied
-
-OF_A_RUN: Final = (Kind.REFUSED_CALL, Kind.CHANGED_FILES)
-"""These also hold for another plan: a container has no more network than the sandbox."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +45,7 @@ def with_first_script(attempt: Attempt) -> Attempt:
     if serving.directory:
         steps.insert(0, f"cd {shlex.quote(serving.directory)}")
     planned = plan_attempt(replace(attempt.options, command=" && ".join(steps), web=""))
-    observed = [one for one in attempt.findings if one.kind in OF_A_RUN or one.remedy.python]
+    observed = [one for one in attempt.findings if one.kind == Kind.REFUSED_CALL or one.remedy.python]
     return replace(planned, findings=[*planned.findings, *observed])
 
 

@@ -16,7 +16,7 @@ from idunno.models.hosted.changed_files import is_within
 from idunno.models.hosted.links import links_in
 from idunno.models.hosted.web import WEB
 from idunno.models.known.pythons import SUPPORTED
-from idunno.planner.advice.attempts import OF_A_RUN, Attempt, plan_attempt, with_first_script
+from idunno.planner.advice.attempts import Attempt, plan_attempt, with_first_script
 from idunno.planner.advice.carrying import carried_options
 from idunno.planner.advice.gpu_offers import gpu_build, with_gpus
 from idunno.planner.advice.suggestions import plan_candidate, suggest
@@ -142,7 +142,7 @@ def _in_a_container(attempt: Attempt, lacks: Sequence[Finding]) -> list[WholeCom
 
 def _with_refusals(planned: Attempt, attempt: Attempt, lacks: Sequence[Finding]) -> Attempt:
     """Without the guesses on the other plan, since this one's build may download."""
-    refusals = [one for one in attempt.findings if one.kind in OF_A_RUN]
+    refusals = [one for one in attempt.findings if one.kind == Kind.REFUSED_CALL]
     links = [one for one in lacks if one.remedy.links]
     new_pins = [one for one in lacks if planned.build and planned.build.has_python_below(one.remedy.python)]
     return replace(planned, findings=[*planned.findings, *refusals, *links, *new_pins])

@@ -43,6 +43,7 @@ class SetRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     not_kept: str = ""  # why, unless a volume has all of them
     has_data: bool | None = None  # it has files that a volume would keep, and none has them
     why_not_taken: str = ""  # why no volume has taken those
+    is_saved: bool = False  # an owner has downloaded it
     home: str = ""  # the name of its folder in the sandbox
 
     @property

@@ -1,4 +1,4 @@
-"""An app whose owner has forgotten the volume, and every way in which its process ends."""
+"""An app whose owner has declared no volume, and every way in which its process ends."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import contextlib
 import itertools
 import json
 import pickle
-import shutil
 import sqlite3
 import urllib.error
 import urllib.request
@@ -77,7 +76,7 @@ def serving_cluster(nodes, **settings):
 
 
 def evict(folder, image=""):
-    """Two apps outgrow the memory, and the notes of the one that gives way come back."""
+    """Two apps outgrow the memory, and the one that gives way keeps its notes."""
 
     def evicted():
         return [one["model"] for one in cluster.json("status")["attention"] if one["kind"] == "state-lost"]
@@ -91,7 +90,7 @@ def evict(folder, image=""):
         for app in apps.values():
             app.call("grow/220")
         name = until(evicted, "the eviction")[0]
-        apps[name].assert_rescued(notes[name])
+        apps[name].assert_has(notes[name])
 
 
 def notes_in(folder):
@@ -110,7 +109,7 @@ class Forgetful:
 
     def __init__(self, cluster, folder, *, name="notes", image="", packages=()):
         self.cluster, self.folder, self.name, self._image = cluster, folder, name, image
-        self._numbers = itertools.count()
+        self._numbers, self._notes = itertools.count(), set()
         self.paths = [*PATHS, *(["chroma"] if packages else [])]
         files = {"app.py": APP, "uploads/seed": "seed", "uploads/kept": "kept", "requirements.txt": "\n".join(packages)}
         files |= {"with-chroma": "yes"} if packages else {}
@@ -145,6 +144,7 @@ class Forgetful:
         notes = {f"note-{next(self._numbers)}" for _ in range(count)}
         for note in notes:
             self.call(f"add/{note}")
+        self._notes |= notes
         return notes
 
     def assert_has(self, notes):
@@ -167,12 +167,12 @@ class Forgetful:
         assert found == dict.fromkeys(found, notes)
 
     def survives(self, end):
-        """Every note comes back after this end. Returns what the command has said."""
-        notes, before = self.add(), self.process()
-        said = end()
+        """The next process has every note so far."""
+        self.add()
+        before = self.process()
+        end()
         until(lambda: self.process() not in (None, before), "another process", timeout_s=120)
-        self.assert_rescued(notes)
-        return said
+        self.assert_has(self._notes)
 
     # -- the ends that are no command --------------------------------------------------------------
 
@@ -202,29 +202,13 @@ class Forgetful:
             lambda: self.said("down", "--dir", str(self.cluster.directory)) + str(self.cluster.up()),
         ]
         for command in commands:
-            said = self.survives(command)
-            assert all(word in said for word in ("plain.db", "wal.db", "--volume uploads", "--discarded")), said
+            self.survives(command)
 
     def run_faults(self):
         self.said("config", self.name, "--memory", "500MB")
         for fault in (self.crash, self.exceed_memory, self.kill_node):
             self.survives(fault)
 
-    def put_back_after(self, fault):
-        """The manual's way from a set into the app."""
-        notes, before = self.add(), self.process()
-        fault()
-        until(lambda: self.process() not in (None, before), "another process", timeout_s=120)
-        shutil.copytree(self.rescued()[-1], back := self.folder / "back")
-        (back / "uploads/kept").write_text("kept")  # a container's set lacks what is unchanged
-        self.said("config", self.name, *(f"--volume={path}" for path in self.paths))
-        self.said("volume", "put", self.name, str(back), "--yes")
-        self.assert_has(notes)
-
-    def take_over(self):
-        notes = self.add()
-        self.said("config", self.name, *(f"--volume={path}" for path in self.paths))
-        self.assert_has(notes)
-        notes |= self.add()
-        self.said("restart", self.name)
-        self.assert_has(notes)
+    def declare_paths(self):
+        self.survives(lambda: self.said("config", self.name, *(f"--volume={path}" for path in self.paths)))
+        self.survives(lambda: self.said("restart", self.name))

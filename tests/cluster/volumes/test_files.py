@@ -1,4 +1,4 @@
-"""The files of a model.py in the sandbox, from the first warning to their deletion."""
+"""The files of a model.py in the sandbox, in declared paths, until their deletion."""
 
 import os
 
@@ -49,14 +49,11 @@ def test_files_last_through_failures_and_the_size_limit(tmp_path):
             return str(client.predict("m", [step]).outputs)
 
         client.deploy("m", project)
-        call("lost")
-        assert "`idunno config m --volume index --volume state.json`" in cluster.command("models", "m")
         client.set_config("m", volumes=["index", "state.json"], volume_size="1MB")
         assert "[False, 'seed.txt']" in call("read")
         call("kept")
         paths = call("paths")
         assert "/volumes/" not in paths
-        assert "discarded" not in cluster.command("models", "m")
 
         (project / "index/seed.txt").write_text("newer")
         client.deploy("m", project)

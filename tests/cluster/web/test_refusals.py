@@ -1,4 +1,4 @@
-"""The commands tell an app's owner what its sandbox has refused or discarded."""
+"""The commands tell an app's owner what its sandbox has refused."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ os.system("tesseract")
 @app.get("/")
 def upload():
     os.system("ffmpeg")
-    return str(open("upload.pdf", "w").write("x"))
+    return "converted"
 """
 
 
-def test_refusals_and_changed_files_reach_the_commands(tmp_path):
+def test_refusals_reach_the_commands(tmp_path):
     def warnings(*words):
         command = [sys.executable, "-m", "idunno", *map(str, words)]
         done = subprocess.run(
@@ -33,7 +33,7 @@ def test_refusals_and_changed_files_reach_the_commands(tmp_path):
         printed.append(done.stdout + done.stderr)
         lines = [line for line in (done.stdout + done.stderr).splitlines() if line.startswith("warning: ")]
         seen = [line for line in lines if "it may run" not in line]  # that is read from the code
-        return {name for name in ("tesseract", "ffmpeg", "upload.pdf") if name in str(seen)}
+        return {name for name in ("tesseract", "ffmpeg") if name in str(seen)}
 
     def upload():
         urllib.request.urlopen(cluster.json("models", "a")["urls"][-1], timeout=60).close()
@@ -44,20 +44,15 @@ def test_refusals_and_changed_files_reach_the_commands(tmp_path):
     with Cluster(1) as cluster:
         assert warnings("deploy", "a", tmp_path) == {"tesseract"}
         upload()
-        assert warnings("restart", "a") == {"upload.pdf"}
-        assert warnings("models", "a") == {"tesseract", "ffmpeg", "upload.pdf"}
         assert not warnings("restart", "a")
+        assert warnings("models", "a") == {"tesseract", "ffmpeg"}
 
         assert warnings("deploy", "a", tmp_path, "--env", "RELEASE=2") == {"tesseract", "ffmpeg"}  # its page is tried
-        upload()
-        assert warnings("rollback", "a") == {"upload.pdf"}
 
-        upload()
         (tmp_path / "app.py").write_text(APP + "raise KeyError('to allow it, deploy with `--network 22`')")
-        assert warnings("deploy", "a", tmp_path) == {"tesseract", "upload.pdf"}
+        assert warnings("deploy", "a", tmp_path) == {"tesseract"}
         commands = [line for line in printed[-1].splitlines() if line.startswith("  idunno ")]
         assert "--container" in str(commands)
-        assert "--volume" in str(commands)
         assert "--network" not in str(commands)
 
         cluster.command("undeploy", "a", "--yes")

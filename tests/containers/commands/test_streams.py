@@ -170,10 +170,3 @@ def test_a_detached_command_outlasts_its_caller_and_logs_its_masked_output_and_s
     until(lambda: app.log().endswith(" 42\n"), "its status")
     assert "token: ***" in app.log()
     assert "-line" not in app.log()
-
-
-def test_only_a_write_outside_the_volume_gets_a_warning(app):
-    assert app.sh("echo 1 > data/model.pkl; echo 1 > /tmp/scratch").warnings == []
-    [warning] = app.sh("echo 1 > model.pkl").warnings
-    assert "/app/model.pkl" in warning
-    assert app.sh("rm model.pkl").warnings == []

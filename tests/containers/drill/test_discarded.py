@@ -1,4 +1,4 @@
-"""An owner who has forgotten the volume of a container gets every row back."""
+"""A container keeps every row, although its owner has declared no volume."""
 
 import pytest
 
@@ -26,32 +26,29 @@ CMD ["httpd", "-f", "-p", "8080"]
 
 
 @pytest.mark.parametrize("place", ["sandbox", "container"])
-def test_every_end_leaves_the_rows_of_sqlite_chroma_a_pickle_and_uploads(engine, tmp_path, place):
+def test_every_end_keeps_the_rows_of_sqlite_chroma_a_pickle_and_uploads(engine, tmp_path, place):
     image = web_image_with("faiss-cpu chromadb duckdb") if place == "container" else ""
     with serving_cluster(1) as cluster:
         app = Forgetful(cluster, tmp_path, image=image, packages=["chromadb"])
         app.deploy()
         app.run_commands()
         app.run_faults()
-        app.put_back_after(app.crash)
-        app.said("config", app.name, "--unset", "volume")
-        app.said("volume", "delete", app.name, "--yes")
-        app.take_over()
+        app.declare_paths()
 
 
-def test_an_evicted_container_leaves_its_rows(engine, tmp_path, python314):
+def test_an_evicted_container_keeps_its_rows(engine, tmp_path, python314):
     evict(tmp_path, python314)
 
 
 @pytest.mark.core
-def test_a_layer_outlasts_a_kill_and_is_taken_over_with_its_deletions_without_root(engine, tmp_path):
+def test_a_layer_outlasts_a_kill_and_is_kept_with_its_deletions_without_root(engine, tmp_path):
     def add(row):
         fetch = f"import urllib.request; urllib.request.urlopen('{url}/cgi-bin/add?{row}', timeout=100)"
         machine.as_user(PYTHON, "-c", fetch)
 
-    def files(*words):
+    def files():
         machine.as_user("rm", "-rf", f"{HOME}/saved")
-        machine.idunno("volume", "get", "m", f"{HOME}/saved", *words)
+        machine.idunno("volume", "get", "m", f"{HOME}/saved")
         top = next(machine.path(f"{HOME}/saved").rglob("data"))
         return {str(path.relative_to(top)): path.read_text().split() for path in top.rglob("*") if path.is_file()}
 
@@ -66,14 +63,13 @@ def test_a_layer_outlasts_a_kill_and_is_taken_over_with_its_deletions_without_ro
         machine.kill(next(one for one in machine.processes() if f"--dir {CLUSTER}/n1" in one.command))
         until(lambda: not any(f"{CLUSTER}/n1" in one.command for one in machine.processes()), "the end of its children")
         machine.idunno("up")
-        assert files("--discarded") == {"rows.db": ["image", "first"], "reset/new": ["first"]}
+        assert files() == {"rows.db": ["image", "first"], "reset/new": ["first"]}
 
         add("second")
         machine.idunno("config", "m", "--volume", "data")
         add("third")
-        assert files() == {"rows.db": ["image", "second", "third"], "reset/new": ["third"], "unchanged": ["image"]}
-        until(
-            lambda: len(list(machine.path(CLUSTER).glob("n1/discarded/*/files"))) == 1, "the removal of the second set"
-        )
+        rows = ["image", "first", "second", "third"]
+        assert files() == {"rows.db": rows, "reset/new": ["third"], "unchanged": ["image"]}
+        until(lambda: not list(machine.path(CLUSTER).glob("n1/discarded/*/files")), "the removal of the sets")
         machine.idunno("down", "--purge", "--yes")
         assert not machine.path(CLUSTER).exists()

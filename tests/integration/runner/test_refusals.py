@@ -57,11 +57,11 @@ def caught(*attempts):
 
 @asynccontextmanager
 async def loaded(folder, code, in_request="", *, network=None, environment="", **load):
-    """Afterwards, its `refusals` and `changed` are those at the end of the process."""
+    """Afterwards, its `refusals` and `causes` are those at the end of the process."""
     (folder / "m").mkdir(exist_ok=True)
     predict = f"def predict(batch):\n{textwrap.indent(in_request, '    ')}\n    return [0] * len(batch)\n"
     (folder / "m/model.py").write_text(f"{IMPORTS}{code}\n{predict}")
-    channels, process = ProcessChannels(), SimpleNamespace(log=[], refusals=[], causes=[], changed=[])
+    channels, process = ProcessChannels(), SimpleNamespace(log=[], refusals=[], causes=[])
     channels.log_of = lambda *_: process.log.extend
     channels.folders.on_discard = lambda _, found: vars(process).update(found._asdict())
     runner = await ChildFactory(Sandboxes(str(folder / "node")), channels)(
@@ -186,28 +186,7 @@ async def test_the_probes_and_caches_of_libraries_raise_no_alarm(tmp_path):
     async with loaded(tmp_path, "", probes) as process:
         await process.request()
     assert "all have run" in process.log
-    assert process.refusals == process.changed == []
-
-
-async def test_files_that_have_changed_since_the_load_are_reported(tmp_path):
-    at_load = textwrap.dedent("""
-        os.chdir(os.path.dirname(__file__))
-        open("weights.bin", "w").close()
-        rows = sqlite3.connect("rows.db")
-        rows.executescript("pragma journal_mode=wal; create table t(a)")
-    """)
-    in_request = textwrap.dedent("""
-        rows.executescript("insert into t values (1)")
-        for name in ("upload.pdf", "app.log", os.path.expanduser("~/state.json"), tempfile.mktemp(".wav")):
-            open(name, "w").close()
-        os.symlink("/usr/share", "link")
-    """)
-    async with loaded(tmp_path, at_load, in_request) as process:
-        assert not (await process.inspect()).changed
-        await process.request()
-        running = (await process.inspect()).changed
-    assert running == process.changed == ["rows.db", "upload.pdf", "~/state.json"]
-    assert "upload.pdf" in process.log[-1]
+    assert process.refusals == []
 
 
 async def test_a_lent_pyarrow_changes_the_strings_only_of_stored_versions_and_fitted_objects(tmp_path):

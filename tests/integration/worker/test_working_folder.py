@@ -64,7 +64,7 @@ def load(tmp_path, monkeypatch):
 
 async def test_each_process_writes_into_its_own_copy_which_ends_with_it(load, tmp_path):
     await load(WRITES)
-    assert "app.db" in (await load(WRITES)).warnings[0]
+    await load(WRITES)
     assert (tmp_path / "cache/logs/app.log").read_text() == "old"
     assert not list((tmp_path / "node/sandboxes").iterdir())
 

@@ -14,45 +14,18 @@ from idunno.features.refusals.core import ENTRIES_MAX, VERSIONS_MAX, History
 from idunno.ipc import refusals
 from idunno.ipc.masking import Mask
 from idunno.models.findings import Finding, Kind, Remedy
-from idunno.models.hosted.changed_files import is_data
 from idunno.models.hosted.link_advice import Advice
 from idunno.scheduler.api.calls import ByModel
 from idunno.worker.core.reports import reported_in
 from idunno.worker.hosting.own_folder import OwnFolder
 
 
-@pytest.mark.parametrize(
-    "path", ["app.db", "uploads/a.pdf", "catalog.json", "blog/a.md", "audit_log.db", "templates/a.html", ".app/state"]
-)
-def test_data_is_a_loss(path):
-    assert is_data(path)
-
-
-def test_the_history_of_a_shell_is_no_loss_but_that_of_an_app_is():
-    assert not any(map(is_data, ["/root/.bash_history", "/.ash_history", "/root/.ipython/profile/history.sqlite"]))
-    assert all(map(is_data, [".chat_history", "history.json"]))
-
-
-def test_of_gradios_files_only_the_temporary_ones_are_no_loss():
-    assert not is_data(f"gradio/{'5e' * 32}/seven.png")
-    assert is_data(".gradio/flagged/input/69f86d1a7a705de8da55/seven.png")
-    assert is_data("gradio/app.db")
-
-
-@pytest.mark.parametrize(
-    "path",
-    ["app.log", "app.log.2026-01-01", "Logs/a.txt", "a/__pycache__/a.nbi", ".cache/a", "hf_cache/a", "tmpa1b2c3d_.wav"],
-)
-def test_logs_caches_and_temporary_files_are_no_loss(path):
-    assert not is_data(path)
-
-
-def test_the_history_keeps_the_newest_files_and_versions():
+def test_the_history_keeps_the_newest_refusals_and_versions():
     history = History()
     for number in range(100):
-        history.add("m", VersionReport(1, ["refused"], discarded=[str(number)]))
+        history.add("m", VersionReport(1, [str(number)]))
     (report,) = history.of("m")
-    assert (report.refusals, report.discarded[0], len(report.discarded)) == (["refused"], "99", ENTRIES_MAX)
+    assert (report.refusals[0], len(report.refusals)) == ("99", ENTRIES_MAX)
     for version in range(VERSIONS_MAX):
         history.add("other", VersionReport(version, ["refused"]))
     assert not history.of("m")
@@ -74,7 +47,7 @@ async def test_a_missing_report_does_not_look_like_an_empty_one():
 async def test_only_owners_get_the_report_of_the_kept_versions(monkeypatch):
     monkeypatch.setattr(service, "owns", lambda machine, actor, model: actor == "ana")
     monkeypatch.setattr(service, "left_s", lambda call: 1)
-    former, kept = VersionReport(1, discarded=["a"]), VersionReport(2, changed=["b"])
+    former, kept = VersionReport(1, ["a"]), VersionReport(2, ["b"])
     old = SimpleNamespace(node="id", name="n2", is_alive=True)
     record = SimpleNamespace(version=2, workers=[old], runtime="python")
     node = Mock(

@@ -16,7 +16,6 @@ from idunno.base.text import some_of
 from idunno.client.connection.base import DEPLOY_S, Base, log, new_request
 from idunno.features.config import api
 from idunno.features.config.api import ConfigInfo
-from idunno.features.config.client import config_of
 from idunno.features.config.core import CONFIG
 from idunno.features.secrets.client.methods import wait_for_restarts
 from idunno.models.hosted.access import checked_ports
@@ -91,10 +90,10 @@ class Configs(Base):
 
         The name gets its own copies of your `secrets`, and those in `env_file`. `memory` limits
         each process, as in "2GB". `health` is a path of the web app. Only admins add `hosts`, or
-        make them `public`. `volumes` adds folders or files that outlast processes and versions, up
-        to `volume_size` (10 GB) in all: see `idunno docs volumes`. `told` gets notices.
-        A new path takes over what the app has written there. `ephemeral` says that its other files
-        need not last, which ends the warnings about them.
+        make them `public`. An app keeps up to `volume_size` (10 GB) of files, and `volumes` adds
+        paths that are kept as a whole: see `idunno docs volumes`. `told` gets notices.
+        A new path takes over what the app has written there. With `ephemeral`, the app keeps no
+        other files, and restarts without those that it has kept so far.
 
         `cache_dirs` adds folders of its container that each worker keeps, up to `cache_size`
         (200 GB) in all: see `idunno docs reference/containers`.
@@ -154,14 +153,14 @@ class Configs(Base):
 async def change_config(client: Base, change: api.ChangeConfig, told: Callable[[str], None] | None) -> ConfigInfo:
     """Store the change, and wait for the processes. Raises as `set_config` does."""
     from idunno.features.config.client.sources import config_info
-    from idunno.features.discarded.client.endings import report_takeover
+    from idunno.features.discarded.client.settling import keeping_files
+    from idunno.features.discarded.client.takeover import report_takeover
     from idunno.features.stops.client import reporting_kills
 
     model = check_label("model", change.model)
     _check_types(change.given)
-    before = await config_of(client, model)
     deadline = client._deadline(DEPLOY_S)
-    async with reporting_kills(client, model, told or log.warning, deadline):
+    async with keeping_files(client, model, deadline), reporting_kills(client, model, told or log.warning, deadline):
         done = await client._change_routes(api.SET_CONFIG, change)
         info = await config_info(client, model)
         deadline.extend_default(info.config.load_timeout)
@@ -171,13 +170,13 @@ async def change_config(client: Base, change: api.ChangeConfig, told: Callable[[
             (told or log.warning)(f"warning: {text}")
         ask = partial(client._call, api.CONFIG_RESTARTS, ByModel(model))
         failure = await wait_for_restarts(ask, deadline, "the settings are stored", told or log.info)
-    if set(change.given.volumes) - set(before.volumes):
-        await report_takeover(client, model, done.takeover, told or log.info, told or log.warning)
-    if failure:
-        raise ModelFailed(
-            f"the settings are stored, but {failure}; correct them with `idunno config {model}`, "
-            "because a node that restarts has only the new ones"
-        )
+        if failure:
+            raise ModelFailed(
+                f"the settings are stored, but {failure}; correct them with `idunno config {model}`, "
+                "because a node that restarts has only the new ones"
+            )
+    if done.takeover:
+        await report_takeover(client, model, done.takeover, told or log.info)
     return info
 
 

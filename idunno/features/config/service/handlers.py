@@ -59,24 +59,27 @@ class ConfigService:
         sealed = {name: value for name in names if (value := await self._sealed(call, name))}
         given = msgspec.structs.replace(change.given, secrets=tuple(sealed))
         command = msgspec.structs.replace(command, given=given, sealed=sealed)
-        before = machine.configs.of(change.model)
-        if set(change.given.volumes) - set(before.volumes):
-            command = msgspec.structs.replace(command, takeover=await self._takeover(call))
+        before, warnings = machine.configs.of(change.model), list[str]()
+        if set(change.given.volumes) - set(before.volumes) and machine.registry.find(change.model) is not None:
+            command = msgspec.structs.replace(command, takeover=await self._takeover(call, warnings.append))
         secrets = list(machine.secrets.of_name(change.model, before))
         await self._node.cluster.propose(command, actor=call.actor, request=change.request, timeout_s=left_s(call))
         machine = await self._node.cluster.read(left_s(call))
         has_new_secret = secrets != list(machine.secrets.of_name(change.model, before))
         done = notices(machine, command, before, call.actor.name, has_new_secret=has_new_secret)
+        done.warnings.extend(warnings)
         done.warnings.extend(
             f"you have no secret {name}, so it keeps its value" for name in names.keys() - sealed.keys()
         )
         return msgspec.structs.replace(done, takeover=command.takeover.name if command.takeover else "")
 
-    async def _takeover(self, call: Call[api.ChangeConfig]) -> Takeover | None:
+    async def _takeover(self, call: Call[api.ChangeConfig], warn: Callable[[str], None]) -> Takeover | None:
+        survey = await Survey.of(self._node, call.request.model)
         try:
-            self._node.machine.registry.get(call.request.model)
-            return (await Survey.of(self._node, call.request.model)).takeover(call.actor)
-        except NotFound, Conflict:  # the client has the reason from `discarded.list`
+            return survey.takeover(call.actor)
+        except Conflict as error:
+            if survey.may_have_files:
+                warn(f"the new paths do not take over the app's files, because {error}")
             return None
 
     async def _sealed(self, call: Call[api.ChangeConfig], name: str) -> bytes:

@@ -1,1 +1,1 @@
-"""Downloads of discarded files, and the warnings before a process ends."""
+"""Downloads of discarded files, and the check for new data before a process ends."""

@@ -10,9 +10,9 @@ from idunno.base.errors import IdunnoError, NotFound, PermissionDenied, Unavaila
 from idunno.base.text import escaped, some_of
 from idunno.client.connection.base import TRANSFER_S, Base, log
 from idunno.features.discarded.api import DISCARDED, READ_SET, AskSets, BySet, DiscardedReport
-from idunno.features.discarded.client.words import lost
 from idunno.features.volumes.api import DiscardedSet
 from idunno.formats.volume_copies import extract
+from idunno.models.hosted.changed_files import listed
 from idunno.models.hosted.volumes import DISCARDED_DAYS
 
 
@@ -31,7 +31,7 @@ async def download_sets(client: Base, model: str, folder: Path) -> list[Discarde
     report = await sets_of(client, model)
     for one in report.sets:
         if one.not_kept:
-            log.warning("warning: %s", lost(one))
+            log.warning("warning: %s", _lost(one))
         elif one.is_kept and not one.is_readable:
             log.warning("warning: only an admin can get %s: its version has a GPU or another user's secrets", one.name)
     wanted = [one for one in report.sets if one.is_kept and one.is_readable]
@@ -49,6 +49,11 @@ async def download_sets(client: Base, model: str, folder: Path) -> list[Discarde
         saved = f"{len(wanted) - len(failures)} of {len(wanted)} sets are saved in {folder}"
         raise from_code(first.code, f"{saved}, but not {some_of(list(failures))}: {first}")
     return wanted
+
+
+def _lost(one: DiscardedSet) -> str:
+    which = f"{listed(one.files) or 'its files'} of version {one.version}"
+    return f"a set is not kept, because {one.not_kept}: {which}, which ended on {one.node} at {one.ended[:19]}Z"
 
 
 def _why_none(model: str, report: DiscardedReport) -> IdunnoError:

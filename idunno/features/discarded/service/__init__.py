@@ -1,1 +1,1 @@
-"""Serves the sets of all nodes, and reports databases outside a volume."""
+"""Serves the sets of all nodes, and settles and reports the data that no volume has."""

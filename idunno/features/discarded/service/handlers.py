@@ -5,14 +5,15 @@ from __future__ import annotations
 from contextlib import aclosing
 from typing import Any, Final
 
-from idunno.base.errors import Conflict, IdunnoError, NotFound, PermissionDenied
+from idunno.base.errors import NotFound, PermissionDenied
 from idunno.base.ids import NodeId
 from idunno.base.times import iso_time
 from idunno.coordinator.state_machine.reading import owns
 from idunno.features.discarded import api
+from idunno.features.discarded.service.settling import OWN_SETTLE, settle
 from idunno.features.discarded.service.survey import ASK_S, OWN_INVENTORY, Inventory, Survey, may_read
-from idunno.features.volumes.api import HOLDER_LAYOUT, DiscardedSet
-from idunno.models.hosted.web import WEB
+from idunno.features.discarded.service.unkept import is_unkept, refusal_of
+from idunno.features.volumes.api import DiscardedSet
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.calls import ByModel
 from idunno.wire.calls import Actor, Call, Empty, Lane, Method, Role, left_s
@@ -32,38 +33,20 @@ class DiscardedService:
         node.server.register(api.DISCARDED, self._list)
         node.server.register(api.READ_SET, self._read)
         node.server.register(api.NODE_APPS, self._apps)
+        node.server.register(api.SETTLE_FILES, self._settle)
+        node.server.register(OWN_SETTLE, self._own_settle)
         node.server.register(OWN_INVENTORY, self._own_inventory)
         node.server.register(OWN_READ, self._own_read)
         node.server.register(OWN_APPS, self._own_apps)
 
     async def _list(self, call: Call[api.AskSets]) -> api.DiscardedReport:
         survey, name_of = await self._survey(call), self._machine.roster.name
-        try:
-            survey.takeover(call.actor)
-            why_no_takeover = ""
-        except Conflict as error:
-            why_no_takeover = str(error)
-        running = {node for node, _ in survey.running}
         return api.DiscardedReport(
             sets=[self._info(node, one, call.actor) for node, one in survey.sets if one.files or one.taken],
-            running=sorted(map(name_of, running)),
+            running=sorted({name_of(node) for node, _ in survey.running}),
             ending=sorted({name_of(node) for node, _ in survey.ending}),
-            short_of_disk=sorted(name_of(node) for node in running if survey.inventories[node].is_disk_short),
             unknown=survey.unknown,
-            why_no_takeover=why_no_takeover,
-            own_paths=await self._own_paths(survey.model) if call.request.with_own_paths else [],
         )
-
-    async def _own_paths(self, model: str) -> list[str]:
-        volume = self._machine.volumes.find(model)
-        if volume is None or volume.holder is None or not volume.is_open:
-            return []
-        try:
-            return (
-                await self._node.peers.to(volume.holder).call(HOLDER_LAYOUT, ByModel(model), timeout_s=ASK_S)
-            ).filled
-        except IdunnoError:  # the command tells afterwards what the volume has taken over
-            return []
 
     async def _read(self, call: Call[api.BySet]) -> Empty:
         sets, wanted = (await self._survey(call)).sets, call.request
@@ -81,12 +64,30 @@ class DiscardedService:
     async def _apps(self, call: Call[api.ByNode]) -> api.NodeApps:
         roster, alive = self._machine.roster, {one.node for one in self._node.members() if one.is_alive}
         nodes = alive & {roster.resolve(call.request.node).node} if call.request.node else alive
-        found, errors = await self._node.call_all(nodes, OWN_APPS, Empty(), timeout_s=ASK_S)
+        found, _ = await self._node.call_all(nodes, OWN_APPS, Empty(), timeout_s=ASK_S)
         running = {model for one in found.values() for model in one.running}
         with_sets = {model for one in found.values() for model in one.with_sets}
-        lasting = [model for model in sorted(with_sets) if not self._machine.configs.of(model).ephemeral]
-        has_apps = any(one.runtime == WEB for one in self._machine.registry.each())
-        return api.NodeApps(sorted(running), lasting, sorted(map(roster.name, errors)) if has_apps else [])
+        return api.NodeApps(sorted(running), sorted(with_sets))
+
+    async def _settle(self, call: Call[ByModel]) -> api.Settled:
+        machine, model = await self._node.cluster.read(left_s(call)), call.request.model
+        if machine.registry.find(model) is None or not owns(machine, call.actor, model):
+            return api.Settled()  # the command itself tells a stranger
+        survey, name_of = await settle(self._node, model, left_s(call)), machine.roster.name
+        processes, has_volume = survey.running + survey.ending, machine.has_volume(model)
+        running = {one.name for _, one in survey.running}
+        unkept = [
+            api.UnkeptData(
+                name_of(node),
+                one.files if may_read(machine, call.actor, one) else [],
+                refusal_of(machine, one) if one.name in running and not has_volume else "",
+            )
+            for node, one in processes + survey.sets
+            if is_unkept(machine, one)
+        ]
+        unchecked = {name_of(node) for node, _ in processes if not survey.inventories[node].is_settled}
+        may_gain_volume = not has_volume and any(map(machine.may_keep, machine.versions_in_use(model)))
+        return api.Settled(has_volume, may_gain_volume, unkept, sorted(unchecked))
 
     async def _survey(self, call: Call[Any]) -> Survey:
         """Raises NotFound, PermissionDenied."""
@@ -111,14 +112,21 @@ class DiscardedService:
             not_kept=record.not_kept,
         )
 
+    async def _own_settle(self, call: Call[ByModel]) -> Inventory:
+        await self._sets.settle(call.request.model, SETTLE_S)
+        return self._inventory(call.request.model, is_settled=True)
+
     async def _own_inventory(self, call: Call[ByModel]) -> Inventory:
-        model, sets = call.request.model, self._sets
-        await sets.settle(model, SETTLE_S)
+        await self._sets.settle(call.request.model, SETTLE_S)
+        return self._inventory(call.request.model, is_settled=False)
+
+    def _inventory(self, model: str, *, is_settled: bool) -> Inventory:
+        sets = self._sets
         processes = [one for one in sets.processes.values() if one.record.model == model]
         running = [one.record for one in processes if one.is_serving]
         ending = [one.record for one in processes if not one.is_serving]
         ended = [one for one in sets.records.values() if one.model == model and (one.files or one.taken)]
-        return Inventory(running, ended, bool(running and await sets.lacking_bytes()), ending)
+        return Inventory(running, ended, ending, is_settled)
 
     async def _own_read(self, call: Call[api.BySet]) -> Empty:
         async with aclosing(self._sets.packed(call.request.name)) as pieces:

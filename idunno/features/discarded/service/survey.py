@@ -28,8 +28,8 @@ class Inventory(msgspec.Struct, frozen=True):
 
     running: list[SetRecord] = []
     sets: list[SetRecord] = []
-    is_disk_short: bool = False
     ending: list[SetRecord] = []  # they stop, or their sets are not inspected yet
+    is_settled: bool = False  # the records have all writes before the request
 
 
 OWN_INVENTORY: Final = Method("discarded.own-list", ByModel, Inventory, Role.NODE, provisional=True)
@@ -75,6 +75,11 @@ class Survey:
     @property
     def unknown(self) -> list[str]:
         return sorted(one.name for one in self.machine.roster.nodes() if one.node not in self.inventories)
+
+    @property
+    def may_have_files(self) -> bool:
+        """Whether a process or a set has changed files, or a node has not told."""
+        return bool(self.unknown) or any(one.files for _, one in (*self.running, *self.ending, *self.sets))
 
     def takeover(self, actor: Actor) -> Takeover | None:
         """That of a path which this owner adds; None if the app has no files. Raises Conflict with

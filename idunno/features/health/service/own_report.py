@@ -2,7 +2,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -53,6 +53,7 @@ class OwnReport:
         self._doubts = None if gateway is None else Doubts(node, gateway.stats.counts)
         self._failing: list[FailingVersion] = []
         self.address_problems: Callable[[], list[Attention]] = list
+        self.data_problems: Callable[[], Iterable[Attention]] = list
         self.link_problems: Callable[[], list[Attention]] = list
         self._certificate: list[Attention] = []
         self._missed_polls = 0
@@ -86,6 +87,7 @@ class OwnReport:
             *(core.outdated_settings(*key, error, name) for key, error in self._healer.outdated()),
             *(core.unopened_gpus(*key, name) for key in sorted(with_unopened_gpus(self._node))),
             *self._lost_states(),
+            *self.data_problems(),
             *self._certificate,
             *self.address_problems(),
             *self.link_problems(),

@@ -8,6 +8,7 @@ from typing import Final
 
 from idunno.base.errors import IdunnoError, ModelFailed, Unavailable
 from idunno.client.connection.base import Base, log
+from idunno.features.discarded.client.settling import settle_node
 from idunno.features.volumes import api
 from idunno.features.volumes.api import VolumeCopyInfo, VolumeInfo
 from idunno.features.volumes.client import volumes_of
@@ -34,6 +35,7 @@ async def warn_if_marked(client: Base, model: str, copy: VolumeCopyInfo) -> None
 async def refresh_copies(client: Base) -> None:
     """For a backup: ask each holder for a fresh copy, or say how old the last one is. Raises
     Unavailable if the backup would lack a volume."""
+    await settle_node(client)
     for volume in await volumes_of(client):
         log.info("copying the volume of %s", volume.model)
         try:

@@ -22,6 +22,7 @@ from idunno.coordinator.state_machine.schema.volumes import (
 )
 from idunno.coordinator.state_machine.volume_changes import check_restore, kept_copy
 from idunno.coordinator.state_machine.volume_replacements import check_replacement, check_reset, rollback_version
+from idunno.features.discarded.service.settling import settle
 from idunno.features.volumes import api
 from idunno.features.volumes.core.kept_paths import name_of
 from idunno.features.volumes.core.views import copy_info, state_of, volume_info
@@ -193,6 +194,7 @@ class VolumeService:
         self._lost_s = {key: self._lost_s.get(key, _now_s()) for key in lost}
 
     async def _delete(self, call: Call[api.Delete]) -> Empty:
+        await self._settle(call)
         command = DeleteVolume(call.request.model)
         await self._node.cluster.propose(
             command, actor=call.actor, request=call.request.request, timeout_s=left_s(call)
@@ -207,10 +209,17 @@ class VolumeService:
 
     async def _owned(self, call: Call[Any]) -> VolumeRecord:
         """The volume that the request names. Raises NotFound, PermissionDenied."""
-        volume = (await self._node.cluster.read(left_s(call))).volumes.get(call.request.model)
+        await self._settle(call)
+        volume = self._machine.volumes.get(call.request.model)
         if not self._is_owner(call.actor, volume.model):
             raise PermissionDenied(f"only the owners of {volume.model} and admins may use its volume: ask one")
         return volume
+
+    async def _settle(self, call: Call[Any]) -> None:
+        """Catch up with the log. An app may also have written its first file a moment ago."""
+        machine, model = await self._node.cluster.read(left_s(call)), call.request.model
+        if not machine.has_volume(model) and self._is_owner(call.actor, model):
+            await settle(self._node, model, left_s(call))
 
     def _is_owner(self, actor: Actor, model: str) -> bool:
         return self._machine.shares.allows(actor, MODEL, model, owner_of(self._machine, MODEL, model))

@@ -1,22 +1,16 @@
 """Which sets of discarded files stay, whose they are, and which one a new volume takes over."""
 
 import random
-from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
 
 from idunno.base.errors import Conflict
-from idunno.client.connection.base import Base
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import volumes as v
 from idunno.coordinator.state_machine.schema.configs import Takeover
 from idunno.coordinator.state_machine.trust import REVOKED
-from idunno.features.discarded.api import DISCARDED, DiscardedReport
-from idunno.features.discarded.client.endings import paths_to_add
-from idunno.features.discarded.core import outside
 from idunno.features.discarded.service.survey import Inventory, Survey, may_read
-from idunno.features.refusals.api import SandboxReport, VersionReport
 from idunno.models.hosted.access import NO_ACCESS
 from idunno.models.hosted.replication import SINGLE
 from idunno.models.hosted.volumes import DISCARDED_SMALL_BYTES
@@ -78,24 +72,6 @@ def test_old_sets_go_and_their_records_later():
     assert set(excess(sets, AMPLE, AGE_MAX_MS + 1, ["m0"])) == {"m0"}
     assert forgotten(sets, 2 * AGE_MAX_MS + 1) == sets[:1]
     assert forgotten([made(number) for number in range(GONE_MAX + 1)], 0) == [made(0)]
-
-
-@pytest.mark.parametrize(
-    ("file", "advised", "path", "is_kept"),
-    [
-        ("/app/data/a.db", "data", "data", True),
-        ("/app/data/a.db", "data", "data/a.db", True),
-        ("/app/a.db", "a.db", "/app/a.db", True),
-        ("~/.x/a", "~/.x", "~/.x", True),
-        ("backend/a.db", "a.db", "a.db", True),
-        ("data2/a", "data2", "data", False),
-        ("/app/instance/a.db", "instance", "a.db", False),
-        ("~/data/a.db", "~/data", "data", False),
-        ("uploads/data/a", "uploads/data", "data", False),
-    ],
-)
-def test_a_path_has_only_the_files_below_it(file, advised, path, is_kept):
-    assert outside([file], [advised], [path]) == ([] if is_kept else [file])
 
 
 @pytest.fixture
@@ -180,27 +156,3 @@ def test_the_set_of_a_revoked_users_version_keeps_its_secrets(team_world):
     record, registry = of_serving(team_world), team_world.machine.registry
     registry.update(replace(serving(team_world), denied=REVOKED))
     assert [may_read(team_world.machine, actor, record) for actor in (ALICE, BOB, ROOT)] == [False, False, True]
-
-
-@pytest.mark.parametrize(
-    ("silent", "report", "offered"),
-    [
-        ([], DiscardedReport(running=["n1"]), ("b.db",)),
-        ([], DiscardedReport(running=["n1"], own_paths=["a.db", "b.db"]), ()),
-        ([], DiscardedReport(running=["n1"], why_no_takeover="of replicas"), ()),
-        ([], DiscardedReport(running=["n1"], short_of_disk=["n1"]), ("b.db",)),
-        (["n1"], DiscardedReport(why_no_takeover="of silence"), ()),
-    ],
-)
-async def test_a_user_is_asked_about_all_that_a_new_path_does_not_take_over(silent, report, offered):
-    async def call(method, request, timeout_s):
-        changed = [] if silent else [VersionReport(1, changed=["a.db", "b.db"], to_keep=["a.db", "b.db"])]
-        return report if method is DISCARDED else SandboxReport(changed, silent, may_have_files=True)
-
-    client, asked, said = Base(SimpleNamespace(call=call), None, None), [], []
-    client._loss_prompt = SimpleNamespace(asked=set(), ask=lambda model, paths: asked.append(paths) or True)
-    assert await paths_to_add(client, "m", said.append, ["a.db"]) == offered
-    assert asked == [offered]
-    assert ("a.db" in said[0]) == (not offered and not silent)
-    assert report.why_no_takeover in str(said)
-    assert ("100 MB" in str(said)) == bool(report.short_of_disk)

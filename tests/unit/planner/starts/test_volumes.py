@@ -3,7 +3,6 @@
 import pytest
 
 from idunno.models.findings import Gain, Remedy
-from idunno.models.hosted.changed_files import how_to_keep, path_to_keep
 from idunno.models.hosted.config import ModelConfig
 from idunno.planner.runs.supplied import unsupplied
 from idunno.planner.starts.volumes import unmounted
@@ -57,30 +56,3 @@ def test_the_warning_has_the_name_and_ends_with_either_spelling():
     assert "`idunno config rag --volume data`" in unsupplied(lines, ModelConfig(volumes=("other",)), "rag")[0].text
     for path in ("data", "/app/data"):
         assert not unsupplied(lines, ModelConfig(volumes=(path,)))
-
-
-@pytest.mark.parametrize(
-    ("file", "path"),
-    [
-        ("/app/app.db", "app.db"),
-        ("/app/src/app.db", "src/app.db"),
-        ("/app/chroma/0b1c2d3e-4f50/header.bin", "chroma"),
-        ("/app/static/uploads/2026/01/a.png", "static/uploads"),
-        ("/u/12345678/.store/rows", "~/.store"),
-        ("/rows.db", "/rows.db"),
-    ],
-)
-def test_a_changed_file_is_kept_by_its_folder_unless_that_has_code(file, path):
-    assert path_to_keep(file, "/app", "/u/12345678", lambda folder: folder == "/app/src") == path
-
-
-@pytest.mark.parametrize(
-    "files", [["a.duckdb"], ["a.db", "a.db.wal"], ["chroma.sqlite3", "0a1b2c3d-0a1b/header.bin"]], ids=str
-)
-def test_a_database_with_files_beside_it_is_never_advised_as_a_file(files):
-    def advice(folder):
-        return how_to_keep("m", [path_to_keep(f"{folder}/{one}", "/app", "/", lambda _: False) for one in files])
-
-    assert f"such as db/{files[0]}," in advice("/app")
-    assert "idunno config" not in advice("/app")
-    assert "`idunno config m --volume data`" in advice("/app/data")
