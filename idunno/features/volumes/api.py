@@ -31,7 +31,7 @@ class VolumeInfo(msgspec.Struct, AsDataclass, frozen=True):
     """The files of a model's name that outlast its processes and versions."""
 
     model: str
-    paths: list[str]  # empty: they were unset, and the files are kept
+    paths: list[str]  # the declared ones; without them and `keeps`, it is unused, but still has its files
     state: str  # starting | ready | moving | restoring | away (its node is down) | lost (it needs a restore)
     node: str  # the worker that holds it; "": none yet
     epoch: int  # it grows with each move, and each restore after a loss
@@ -41,6 +41,7 @@ class VolumeInfo(msgspec.Struct, AsDataclass, frozen=True):
     reason: str = ""  # what is wrong, or where it moves
     copies_size: int = 0  # the bytes of all copies, which share their equal parts
     copies_limit: int = 0  # bytes; three copies stay in any case
+    keeps: bool = False  # the app also keeps the data that it writes outside `paths`
 
 
 class DiscardedSet(msgspec.Struct, AsDataclass, frozen=True):

@@ -12,7 +12,7 @@ from idunno.base.text import escaped, some_of
 from idunno.cli.common import render
 from idunno.cli.common.options import LOCAL, MODEL, NODE, Count, Section, group
 from idunno.cli.common.running import confirm, note, result, usage, work
-from idunno.features.volumes.core.words import FLAWS, age, in_words
+from idunno.features.volumes.core.words import FLAWS, age, contents, in_words
 from idunno.models.hosted.sizes import exact_size
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmati
 
 @group("volume", section=Section.MODELS, brief="files that last", example="idunno volume ls")
 def volume() -> None:
-    """Manage the files that apps keep. `idunno config NAME --volume PATH` gives an app a volume."""
+    """Manage the files that apps keep. An app gets a volume when it first writes data."""
 
 
 @volume.command("ls", example="idunno volume ls")
@@ -143,8 +143,8 @@ def restore(name: str, copy: int | None, rollback: bool, yes: bool) -> None:
 @click.option("--copy", type=Count(min=1), metavar="N", help="Delete only this copy.")
 @yes_option
 def delete(name: str, copy: int | None, yes: bool) -> None:
-    """Permanently delete the files and copies of the volume of NAME. If its paths are still set,
-    the app restarts with a new volume."""
+    """Permanently delete the files and copies of the volume of NAME. An app that uses it
+    restarts without them."""
     info = work(lambda cluster: cluster.volume(name))
     if copy is not None:
         confirm(f"permanently delete copy {copy} of {name}", yes=yes)
@@ -155,7 +155,8 @@ def delete(name: str, copy: int | None, yes: bool) -> None:
         note(f"`idunno volume get {name} FOLDER` saves its files")
     confirm(f"permanently delete the volume of {name}, with its copies", yes=yes)
     work(lambda cluster: cluster.delete_volume(name))
-    result(info, f"the volume of {name} is deleted" + ("; the app restarts with a new one" if info.paths else ""))
+    restart = "; the app restarts with a new one" if info.paths else "; the app restarts without its files" * info.keeps
+    result(info, f"the volume of {name} is deleted{restart}")
 
 
 def _note_version(name: str, copy: VolumeCopyInfo, *, rollback: bool) -> None:
@@ -176,15 +177,15 @@ def _show_undo(info: VolumeInfo, *, rollback: bool = False) -> None:
 
 def _show_all(volumes: list[VolumeInfo]) -> None:
     if not volumes:
-        click.echo("there are no volumes: `idunno config NAME --volume PATH` gives an app one")
+        click.echo("there are no volumes: an app gets one when it first writes data")
         return
     last_copy = ("last copy", lambda one: f"{age(one.copies[0])} ago" if one.copies else "none")
-    render.table_of(volumes, "model", "state", "node", "paths", last_copy, "reason", reason="reason")
+    render.table_of(volumes, "model", "state", "node", ("paths", contents), last_copy, "reason", reason="reason")
 
 
 def _show(info: VolumeInfo) -> None:
     size = "unknown" if info.size is None else render.size(info.size)
-    click.echo(f"paths  {', '.join(info.paths) or 'none are set, but its files are kept'}")
+    click.echo(f"paths  {contents(info)}")
     click.echo(f"node   {info.node or 'none yet'}")
     click.echo(f"state  {info.state}" + (info.reason and f": {escaped(info.reason)}"))
     click.echo(f"size   {size}, of at most {exact_size(info.limit)}")

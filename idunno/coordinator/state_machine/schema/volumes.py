@@ -223,7 +223,10 @@ class VolumeTable:
     def get(self, model: str) -> VolumeRecord:
         """Raises NotFound."""
         if (record := self.find(model)) is None:
-            raise NotFound(f"{model[:80]!r} has no volume, or has not started with it yet: see `idunno volume ls`")
+            raise NotFound(
+                f"{model[:80]!r} has no volume: an app gets one when it first writes data, or starts with a path of "
+                "`idunno config NAME --volume PATH`; see `idunno volume ls`"
+            )
         return record
 
     def was_deleted(self, volume: int) -> bool:

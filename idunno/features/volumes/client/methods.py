@@ -22,7 +22,7 @@ class Volumes(Base):
     async def volumes(self) -> list[VolumeInfo]:
         """List the volumes of your models, without their sizes. Admins get all.
 
-        `set_config` gives a model one: see `idunno docs volumes`.
+        An app gets one when it first writes data: see `idunno docs volumes`.
 
         >>> {one.model: one.node for one in await cluster.volumes()}
         """
@@ -97,8 +97,9 @@ class Volumes(Base):
 
         top, request = Path(folder), new_request()
         places = (await self._call(api.PLAN_PUT, ByModel(model))).places
-        entries = await asyncio.to_thread(upload.entries_of, top, (await self.volume(model)).limit)
-        for warning in upload.layout_warnings(top, entries, places):
+        volume = await self.volume(model)
+        entries = await asyncio.to_thread(upload.entries_of, top, volume.limit)
+        for warning in upload.layout_warnings(top, entries, places, keeps=volume.keeps):
             log.warning("warning: %s", warning)
         if confirm is not None:
             confirm()
@@ -190,8 +191,7 @@ class Volumes(Base):
     async def delete_volume(self, model: str) -> None:
         """Permanently delete the files and copies of a model's volume.
 
-        If its settings still have paths, the model restarts with a new volume. Raises NotFound,
-        PermissionDenied.
+        A model that uses it restarts without them. Raises NotFound, PermissionDenied.
 
         >>> await cluster.delete_volume("notes")
         """

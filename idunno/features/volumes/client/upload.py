@@ -41,8 +41,8 @@ def entries_of(top: Path, limit: int) -> list[Entry]:
     return entries
 
 
-def layout_warnings(top: Path, entries: Sequence[Entry], places: Sequence[str]) -> Iterator[str]:
-    """`places`: where the volume has its paths."""
+def layout_warnings(top: Path, entries: Sequence[Entry], places: Sequence[str], *, keeps: bool) -> Iterator[str]:
+    """`places`: where the volume has its paths. `keeps`: the app gets all other files too."""
     present = {entry.path for entry in entries if entry.kind != copies.LINK}
     lacking = [place for place in places if place not in present]
     if places and lacking == list(places):
@@ -52,6 +52,8 @@ def layout_warnings(top: Path, entries: Sequence[Entry], places: Sequence[str]) 
         )
     if lacking:
         yield f"{top} lacks {escaped(some_of(lacking))}, so the app loses what it has there"
+    if keeps:
+        return
     beginnings = tuple(place + separator for place in places for separator in "/-.")  # also app.db-wal
     needed = {*places, *(str(parent) for place in places for parent in PurePosixPath(place).parents), ""}
     if unseen := [one.path for one in entries if one.path not in needed and not one.path.startswith(beginnings)]:

@@ -48,6 +48,14 @@ def volume_info(machine: MachineState, volume: VolumeRecord, now_ms: int, size: 
         reason="; ".join(filter(None, reasons)),
         copies_size=space_of(volume.copies, machine.stored_size),
         copies_limit=space_limit(config.volume_limit),
+        keeps=_keeps(machine, volume.model),
+    )
+
+
+def _keeps(machine: MachineState, model: str) -> bool:
+    serving = machine.registry.find(model)
+    return machine.has_only_kept_files(model) or (
+        machine.has_volume(model) and serving is not None and machine.may_keep(serving)
     )
 
 

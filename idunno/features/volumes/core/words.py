@@ -17,6 +17,11 @@ FLAWS: Final = {BUSY: "made during a request", KILLED: "made after a kill or cra
 PATHS_SHOWN: Final = 6
 
 
+def contents(volume: VolumeInfo) -> str:
+    """What its app gets from it."""
+    return ", ".join([*volume.paths, *["(what the app writes)"] * volume.keeps]) or "(unused; its files stay)"
+
+
 def in_words(copy: VolumeCopyInfo) -> str:
     return f"copy {copy.number} of {copy.time} ({age(copy)} old)"
 

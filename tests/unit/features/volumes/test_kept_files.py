@@ -14,7 +14,7 @@ from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.features.canary.service import rolled_back
 from idunno.features.config.service.processes import ClusterSettings
 from idunno.features.volumes.core import moves
-from idunno.features.volumes.core.views import state_of
+from idunno.features.volumes.core.views import state_of, volume_info
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.replication import FREE, SINGLE
 from idunno.models.hosted.volumes import KEEPS_SINCE
@@ -103,7 +103,7 @@ def test_a_cluster_with_older_nodes_keeps_nothing():
     assert refused(world, KEEP, node(N1)) is Conflict
     world.do(change(volumes=("data",)))
     world.do(change("volume"))
-    assert not (has_volume(world) or volume(world).keeps or world.machine.may_keep(serving(world)))
+    assert not any((has_volume(world), volume(world).keeps, world.machine.may_keep(serving(world))))
 
 
 def test_a_model_keeps_only_the_worker_that_has_written():
@@ -227,7 +227,9 @@ def test_deleting_the_volume_ends_its_process_and_the_next_file_makes_another(ke
 
 def test_an_ephemeral_name_leaves_its_volume_whole_until_it_wants_it_back(kept):
     before = volume(kept)
+    assert volume_info(kept.machine, before, 0).keeps
     kept.do(change(ephemeral=True))
+    assert not volume_info(kept.machine, before, 0).keeps
     deploy(kept, on=(N2,))
     assert refused(kept, v.KeepFiles("m", 2, "other", ""), node(N1)) is Conflict
     deploy(kept, on=(N2,), trial=10)

@@ -78,8 +78,8 @@ def test_a_file_that_changes_meanwhile_fails_the_upload(top):
 
 
 def test_a_folder_of_another_layout_is_refused_or_explained(top):
-    def warnings(where, *places):
-        return list(upload.layout_warnings(where, upload.entries_of(where, LIMIT), places))
+    def warnings(where, *places, keeps=False):
+        return list(upload.layout_warnings(where, upload.entries_of(where, LIMIT), places, keeps=keeps))
 
     assert not warnings(top, "data")
     with pytest.raises(InvalidArgument):
@@ -88,3 +88,4 @@ def test_a_folder_of_another_layout_is_refused_or_explained(top):
     lacking, unseen = warnings(top, "data", "app.db")
     assert "app.db" in lacking
     assert "stray" in unseen
+    assert (warnings(top, keeps=True), warnings(top, "data", "app.db", keeps=True)) == ([], [lacking])
