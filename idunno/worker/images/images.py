@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Callable, Container, Sequence
 from contextlib import asynccontextmanager
 from typing import Final
 
+from idunno.base.causes.cause import Why
 from idunno.base.errors import DiskFailed, IdunnoError, NoRoom
 from idunno.base.os_errors import reason
 from idunno.coordinator.ports import Log
@@ -134,7 +135,7 @@ class Images:
             raise NoRoom(
                 f"loading the image needs {megabytes(needed)} of free disk space, and the worker has "
                 f"{megabytes(free)}: free some, or make the image smaller"
-            )
+            ).because(Why.NO_ROOM_TO_START)
 
     def _needed_bytes(self, image: VersionImage) -> int:
         return load_bytes(sum(layer.size for layer in self._store.to_unpack(image)))

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
-from idunno.base.errors import DeadlineExceeded, DiskFailed, ModelFailed
+from idunno.base.errors import DeadlineExceeded, ModelFailed
 from idunno.base.text import some_of
 from idunno.client.connection.base import DEPLOY_S, Base, Deadline, log, new_request
 from idunno.features.secrets import api
@@ -66,7 +66,7 @@ async def wait_for_restarts(
     ask: Callable[[], Awaitable[api.Restarts]], deadline: Deadline, done: str, told: Callable[[str], None]
 ) -> str:
     """Wait until all processes have new values. Returns why one has not, or "". `done`: the change,
-    for the error. Raises DeadlineExceeded, and DiskFailed if the values are not at fault."""
+    for the error. Raises DeadlineExceeded, and ModelFailed if only a disk delays them."""
     restarts = await ask()
     if restarts.pending:
         told(f"restarting {some_of(restarts.pending)}")
@@ -76,7 +76,7 @@ async def wait_for_restarts(
         await asyncio.sleep(POLL_S)
         restarts = await ask()
     if restarts.delayed and restarts.delayed == restarts.failed:
-        raise DiskFailed(f"{done}, but {restarts.delayed[0]}")
+        raise ModelFailed(f"{done}, but {restarts.delayed[0]}")
     return restarts.failed[0] if restarts.failed else ""
 
 
