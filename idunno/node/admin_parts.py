@@ -68,7 +68,7 @@ class AdminParts(Parts):
             None if self.serving is None else self.serving.gateway,
         )
         if (sets := self.user_code.discarded) is not None:
-            report.data_problems = partial(unkept.problems, self.machine, sets, name)
+            report.data_problems = lambda: unkept.problems(self.machine, sets, name, self.context.wall_ms())
         report.link_problems = self.link_monitor.problems
         if self.serving is not None:
             report.address_problems = self.serving.problems

@@ -40,6 +40,7 @@ class SetRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     offered_to: list[str] = []  # the paths of a volume that has started with it
     taken: list[str] = []  # its paths that a volume has taken over
     is_gone: bool = False  # its files are deleted
+    gone_ms: int = 0  # when; 0: at its end
     not_kept: str = ""  # why, unless a volume has all of them
     has_data: bool | None = None  # it has files that a volume would keep, and none has them
     why_not_taken: str = ""  # why no volume has taken those

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from idunno.base.text import sentence
 from idunno.coordinator.api import Attention
@@ -14,13 +15,19 @@ from idunno.models.hosted.volumes import DISCARDED_DAYS, KEEPS_SINCE
 from idunno.worker.discarded.records import SetRecord, has_deployment, version_of
 from idunno.worker.discarded.sets import DiscardedSets
 
+LOST_MS: Final = 3 * 86_400_000
+"""How long the loss of a set with data is listed: over a weekend."""
+
 
 def is_unkept(machine: MachineState, record: SetRecord) -> bool:
     """Whether it has data that matters to its owner, and that no volume has or awaits."""
     volume = machine.volumes.find(record.model)
     is_awaited = volume is not None and volume.keeps and volume.takeover == record.name and not volume.is_open
-    matters = has_deployment(machine, record) and not machine.configs.of(record.model).ephemeral
-    return record.is_only_copy and not record.is_gone and matters and not is_awaited
+    return _matters(machine, record) and not record.is_gone and not is_awaited
+
+
+def _matters(machine: MachineState, record: SetRecord) -> bool:
+    return record.is_only_copy and has_deployment(machine, record) and not machine.configs.of(record.model).ephemeral
 
 
 def refusal_of(machine: MachineState, record: SetRecord) -> str:
@@ -31,14 +38,19 @@ def refusal_of(machine: MachineState, record: SetRecord) -> str:
     return record.why_not_taken
 
 
-def problems(machine: MachineState, sets: DiscardedSets, node: str) -> Iterator[Attention]:
+def problems(machine: MachineState, sets: DiscardedSets, node: str, now_ms: int) -> Iterator[Attention]:
     """Those of this node. Only the first entry for a name is listed, so processes come before the
     sets that they keep leaving."""
     for process in sets.processes.values():
         if process.is_serving and is_unkept(machine, process.record):
             yield _of_process(machine, process.record, node)
     for record in sorted(sets.records.values(), key=lambda one: one.loaded_ns):
-        if is_unkept(machine, record) and not (record.is_saved or _is_minor_stored_set(machine, record)):
+        if record.is_saved or _is_minor_stored_set(machine, record):
+            continue
+        if record.not_kept and _matters(machine, record):
+            if now_ms < max(record.gone_ms, record.ended_ms) + LOST_MS:
+                yield _loss(record, node)
+        elif is_unkept(machine, record):
             why = (
                 f"A process of version {record.version} has ended with changes to {_files(record)}. They are on one "
                 f"disk, for up to {DISCARDED_DAYS} days: save them, and see `idunno docs volumes` to put them back."
@@ -62,6 +74,13 @@ def _of_process(machine: MachineState, record: SetRecord, node: str) -> Attentio
         "Deploy it with one process to keep them, or confirm that they need not last."
     )
     return _problem(record, node, why, f"idunno config {model} --ephemeral")
+
+
+def _loss(record: SetRecord, node: str) -> Attention:
+    """Without it, the deletion of a set would look like the solution of its problem."""
+    why = f"The changes of version {record.version} to {_files(record)} are deleted, because {record.not_kept}."
+    title, command = f"{record.model} has lost data on {node}", f"idunno models {record.model}"
+    return Attention("soon", title, why, command, node, record.model, kind="data-lost")
 
 
 def _files(record: SetRecord) -> str:

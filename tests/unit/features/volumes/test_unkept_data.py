@@ -15,7 +15,7 @@ from idunno.features.discarded.api import NODE_APPS, SETTLE_FILES, UNKEPT_DATA, 
 from idunno.features.discarded.client.settling import confirm_ending, keeping_files
 from idunno.features.discarded.service.settling import OWN_SETTLE, settle
 from idunno.features.discarded.service.survey import Inventory
-from idunno.features.discarded.service.unkept import problems
+from idunno.features.discarded.service.unkept import LOST_MS, problems
 from idunno.features.volumes.api import VOLUMES, VolumeList
 from idunno.models.hosted.access import NO_ACCESS
 from idunno.worker.discarded.records import SetRecord
@@ -41,7 +41,7 @@ def written(world, **fields):
 def listed(world, running=(), ended=()):
     processes = {one.name: SimpleNamespace(record=one, is_serving=True) for one in running}
     sets = SimpleNamespace(processes=processes, records={one.name: one for one in ended})
-    return list(problems(world.machine, sets, "n1"))
+    return list(problems(world.machine, sets, "n1", world.machine.now_ms))
 
 
 @pytest.mark.parametrize(
@@ -58,6 +58,14 @@ def listed(world, running=(), ended=()):
 def test_a_set_is_a_problem_while_it_has_the_only_copy_of_data(fields, is_problem):
     world = world_with_app()
     assert bool(listed(world, ended=[written(world, **fields)])) == is_problem
+
+
+def test_a_deleted_set_with_data_is_listed_for_a_while():
+    world = world_with_app()
+    lost = written(world, is_gone=True, not_kept="it was too old", gone_ms=world.machine.now_ms)
+    assert [one.kind for one in listed(world, ended=[lost])] == ["data-lost"]
+    for other in ({"is_saved": True}, {"has_data": False}, {"gone_ms": -LOST_MS, "ended_ms": -LOST_MS}):
+        assert not listed(world, ended=[replace(lost, **other)])
 
 
 def test_the_data_of_a_stateless_app_is_a_problem_until_it_is_ephemeral():
