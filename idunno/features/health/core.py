@@ -22,6 +22,7 @@ REPORTED_KINDS: Final = frozenset(
         "gpu-unused",
         "state-lost",
         UNKEPT_DATA,
+        "data-lost",
         "drift",
         "certificate",
         "system-limit",
@@ -41,7 +42,7 @@ def failing_model(
     target = f"{route} of version {version}" if route else f"version {version}"
     why = (
         f"Most requests to {target} fail, as {node} sees it: {cause}. "
-        f"`idunno restart {model}` or `idunno rollback {model}` may help."
+        f"If that began with a deploy, `idunno rollback {model}` may help."
     )
     command = f"idunno logs --model {model}"
     level = "now" if is_urgent else "soon"

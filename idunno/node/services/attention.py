@@ -50,6 +50,7 @@ KINDS: Final = {
     "model-settings": ("models run with earlier settings", "idunno models"),
     "gpu-unused": ("containers have not opened their GPUs", "idunno members"),
     "state-lost": ("apps have lost their state for lack of memory", "idunno assignments"),
+    "data-lost": ("apps have lost data that was not kept", "idunno models"),
     "unkept-data": ("apps have data that is not kept", "idunno models"),
     "model-workers": ("models have too few workers", "idunno models"),
     "volume-full": ("volumes are full", "idunno volume ls"),
@@ -68,7 +69,7 @@ KINDS: Final = {
     "node-stopped": ("machines are stopped", "idunno members"),
     "clone": ("copies of running machines were started", "idunno join --help"),
     "certificate": ("certificates need to be renewed", "idunno doctor"),
-    "disk-full": ("machines cannot store new data", "idunno repair"),
+    "disk-full": ("machines cannot store new data", "idunno doctor"),
     "disk-corrupt": ("disks corrupt data", "idunno doctor"),
     "tasks-fail": ("machines fail their tasks", "idunno doctor"),
     "configuration": ("machines have a configuration problem", "idunno doctor"),
@@ -291,9 +292,8 @@ def _schedule_problems(schedules: Sequence[ScheduleInfo]) -> Iterator[Attention]
 def _machine_problems(status: StatusResponse, members: Sequence[Member]) -> Iterator[Attention]:
     """What is wrong with machines that respond."""
     for node, problem in sorted(status.disk_problems.items()):
-        yield Attention(
-            "now", f"{node} cannot store new data", sentence(problem), "idunno repair", node=node, kind="disk-full"
-        )
+        why = f"{sentence(problem)} Free some space on its disk, or replace a failing one."
+        yield Attention("now", f"{node} cannot store new data", why, "idunno doctor", node=node, kind="disk-full")
     for node, reason in sorted(status.set_aside.items()):
         why = sentence(f"it {reason}")
         yield Attention("soon", f"Tasks fail on {node}", why, f"idunno explain {node}", node=node, kind="tasks-fail")

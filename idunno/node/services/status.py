@@ -53,6 +53,7 @@ from idunno.node.services.attention import (
     streams_at_rest,
 )
 from idunno.node.services.dataset_warnings import dataset_warnings
+from idunno.node.services.full_disks import models_by_node
 from idunno.node.services.status_report import (
     BLOCKS_SHOWN_MAX,
     LeaderView,
@@ -306,6 +307,7 @@ class StatusService:
             streams=streams,
             http_warnings=self._http_warnings(),
             reported=[*reported, *lacking_workers(machine.registry.models(), reported), *lacking_gpus(machine)],
+            on_full_disks=models_by_node(machine, leader_view.disk_problems if leader_view else ()),
             awaited=list(self._health.awaited()),
             uncalled=self._health.uncalled(),
             broken=list(broken_applications(machine)),

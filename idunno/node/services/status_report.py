@@ -22,6 +22,7 @@ from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.streams.api import StreamInfo
 from idunno.membership.core.messages import MemberView
 from idunno.node.services.attention import BrokenApplication, UnreadyModel, attention, shortened
+from idunno.node.services.full_disks import with_causes
 from idunno.scheduler.api.canary import CanaryReport
 
 BLOCKS_SHOWN_MAX: Final = 100
@@ -81,6 +82,7 @@ class StatusInputs(msgspec.Struct, frozen=True):
     schedules: Sequence[ScheduleInfo] = ()
     http_warnings: Sequence[str] = ()
     reported: Sequence[Attention] = ()  # the problems that single nodes know (features/health/)
+    on_full_disks: Mapping[str, set[str]] = msgspec.field(default_factory=dict)  # the models, by node's name
     awaited: Sequence[str] = ()  # the reports and loads that are outstanding
     uncalled: Mapping[str, list[str]] = msgspec.field(default_factory=dict)  # as in StatusResponse
 
@@ -206,7 +208,7 @@ def status(seen: StatusInputs, *, every_problem: bool = False) -> StatusResponse
         uncalled={**extra.uncalled, **seen.uncalled},
     )
     since = {record.name: state_since_ms(record, seen.view.get(record.node)) / 1000 for record in seen.roster}
-    entries = attention(response, rows, seen, since)
+    entries = with_causes(attention(response, rows, seen, since), seen.on_full_disks)
     return msgspec.structs.replace(response, attention=entries if every_problem else shortened(entries))
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from idunno.cli.common.attention import copies, lines
+from idunno.features.health.core import failed_setup, failing_model
 from idunno.node.services.attention import UnreadyModel
 from idunno.node.services.status_report import LeaderView, status
 from tests.support.status import record, seen, view
@@ -38,7 +39,7 @@ def test_the_urgent_entries_come_first_and_each_has_its_command():
         ("now", "Some files cannot be read", "idunno repair"),
         ("now", "n5 does not respond", "idunno grep -i n5 --since 1h"),
         ("now", "b could not be set up", "idunno rollback b"),
-        ("now", "n2 cannot store new data", "idunno repair"),
+        ("now", "n2 cannot store new data", "idunno doctor"),
         ("soon", "Version 2 of a could not be set up", "idunno explain a"),
         ("soon", "n4 is stopped", "idunno node run --help"),
         ("soon", "The disk of n3 corrupts data", "idunno scrub n3"),
@@ -50,6 +51,16 @@ def test_the_urgent_entries_come_first_and_each_has_its_command():
         "n1: no file. Fix that and deploy it again, or remove it with `idunno undeploy b`.",
         "next: idunno rollback b",
     ]
+
+
+def test_a_full_disk_explains_the_problems_of_its_models():
+    reported = [failing_model(name, 1, "500", "n1") for name in ("notes", "other")]
+    reported += [failed_setup("shop", 1, "no room", node) for node in ("n2", "n3")]
+    full = LeaderView(0, {}, False, 0, (), {"n2": "0 bytes free"})
+    facts = replace(seen(*THREE), leader_view=full, reported=reported, on_full_disks={"n2": {"notes", "shop"}})
+    *others, disk = status(facts).attention
+    assert [one.key for one in others if one.command == disk.command] == ["model-failing/notes/", "model-setup/shop/n2"]
+    assert [name for name in ("notes", "other", "shop") if name in disk.why] == ["notes", "shop"]
 
 
 def test_without_a_quorum_no_removal_is_advised():
