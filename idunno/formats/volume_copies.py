@@ -26,6 +26,8 @@ NO_ID: Final = -1
 """The owner of a file that no container has written."""
 PLACES_FILE: Final = ".idunno-paths"
 """In a volume's top folder: where each of its paths is stored."""
+DELETED_FILE: Final = ".idunno-deleted"
+"""Likewise: the shipped files that its app has deleted."""
 ENTRY_BYTES: Final = 4 * 1024
 """The least that a file counts for, so that the size limit also bounds their number."""
 _PIECE: Final = struct.Struct(">QI")

@@ -73,7 +73,7 @@ class Load(msgspec.Struct, frozen=True, tag="load"):
     hosts: tuple[str, ...] = ()  # for idunno's own requests to a web app that rejects localhost
     volume: str = ""  # the folder to which the process links `volume_paths`
     volume_paths: tuple[str, ...] = ()
-    discarded: str = ""  # as in VolumeMount
+    keeps: bool = False  # as in VolumeMount
     offline: dict[str, str] = {}  # the default variables of a version with fetched files
     model: str = "NAME"  # these four are as in link_advice.Caller
     keyless_ports: tuple[int, ...] = ()

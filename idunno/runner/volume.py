@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import tempfile
 from functools import partial
 from pathlib import Path
 
@@ -11,6 +13,8 @@ from idunno.models.kinds import entry_of, kind
 from idunno.models.kinds.launch import Launch
 from idunno.models.kinds.run_files import RunFiles
 from idunno.sandbox.child.after_import import after_import
+from idunno.sandbox.kept import deleted, lending
+from idunno.sandbox.kept.names import Bases
 from idunno.sandbox.volumes.layout import FIXED_PATHS
 from idunno.sandbox.volumes.links import LinkGuard, link_paths, watch_links
 from idunno.sandbox.volumes.real_paths import resolve_to_links
@@ -22,15 +26,29 @@ def link_volume(request: Load) -> None:
     folder = Path(request.folder)
     launch = RunFiles.in_folder(folder).launch
     code = [Path(entry_of(folder, kind(request.runtime))[0]), *_app_sources(folder, launch)]
-    top, working = Path(request.volume), folder / launch.directory
+    top, working, home = Path(request.volume), folder / launch.directory, Path.home()
+    bases = Bases(str(working.relative_to(home)) if working.is_relative_to(home) else None, "")
     try:
-        links = link_paths(top, request.volume_paths, working, Path.home(), code, request.discarded)
+        if request.keeps and bases.working is None:
+            raise OSError("this version's folder is too large for a writable copy: deploy with `--container`")
+        lending.gather(top, bases)
+        links = link_paths(top, request.volume_paths, working, home, code, deleted.read(top))
+        if request.keeps:
+            lending.remove_deleted(top, bases, home)
+            lending.lend(top, bases, [str(link.relative_to(home)) for link in links], home)
     except OSError as error:
         raise ModelFailed(f"the volume cannot be used: {error}") from None
+    if links:
+        _follow_links(links, top, home)
+
+
+def _follow_links(links: dict[Path, Path], top: Path, home: Path) -> None:
+    if any(path.parent == home for path in links):  # up to 0.8.0, that was how a path named a temporary file
+        os.environ["TMPDIR"] = tempfile.tempdir = str(home)
     LinkGuard(links).install()
-    if Path(request.volume).with_name(FIXED_PATHS).exists():
+    if top.with_name(FIXED_PATHS).exists():
         resolve_to_links(links)
-    watch_links(links, Path.home())
+    watch_links(links, home)
     after_import({"starlette.staticfiles": partial(serve_links, links)})
 
 

@@ -2,7 +2,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -253,6 +253,8 @@ class MachineState:
             self.references.remove(stored_blocks(record), audience_of(name, record.owner))
 
 
+MODEL_PY: Final = "python"
+
 type Handlers = dict[type[Any], Callable[[MachineState, Any, Caller], msgspec.Struct]]
 """Command handlers by command type."""
 
@@ -261,7 +263,7 @@ def is_stateful(runtime: str, replication: str, counts: WorkerCounts) -> bool:
     """Whether such a version is a web app or a `model.py` that is not declared stateless."""
     if runtime == WEB:
         return is_one_process(replication, counts)
-    return runtime == "python" and not counts.ask_for_several
+    return runtime == MODEL_PY and not counts.ask_for_several
 
 
 def audience_of(name: str, owner: str) -> Audience:

@@ -36,7 +36,7 @@ def before_down(directory: Path) -> None:
 
 def get_sets(name: str, folder: Path) -> None:
     """`idunno volume get --discarded`."""
-    from idunno.models.hosted.changed_files import listed
+    from idunno.models.hosted.volumes import listed
 
     sets = work(lambda cluster: cluster.get_discarded(name, folder))
 

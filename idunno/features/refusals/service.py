@@ -26,7 +26,6 @@ class RefusalService:
     def __init__(self, node: NodeContext, loader: ModelLoader) -> None:
         self._node, self._history = node, History()
         node.channels.folders.on_discard = self._on_discard
-        node.channels.folders.is_ephemeral = lambda model: node.machine.configs.of(model).ephemeral
         loader.on_causes = self._on_causes
         node.server.register(OWN_REPORT, self._own_report)
         node.server.register(SANDBOX_REPORT, self._gather)

@@ -3,7 +3,8 @@ cache directories (decision 91)."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import posixpath
+from collections.abc import Iterable, Sequence
 from itertools import permutations
 from pathlib import PurePosixPath
 from typing import Final
@@ -38,6 +39,7 @@ LEASE_S: Final = 30.0
 CACHE_SIZE_DEFAULT: Final = 200 * 10**9
 """The weights of a model with 70 billion parameters have 140 GB."""
 CACHE_SIZE_MAX: Final = 10**14
+NAMES_SHOWN: Final = 5
 _KERNEL_FOLDERS: Final = ("/proc/", "/sys/", "/dev/")
 
 
@@ -140,3 +142,18 @@ def check_one_process(
         raise volume_conflict(model, "and so only one process", "leave out the counts of workers", is_kept=is_kept)
     if is_strict:
         raise volume_conflict(model, "to which a replay would write", "deploy it without `--strict`", is_kept=is_kept)
+
+
+def listed(files: Sequence[str]) -> str:
+    shown = ", ".join(files[:NAMES_SHOWN])
+    return f"{shown} and more files" if len(files) > NAMES_SHOWN else shown
+
+
+def is_within(path: str, volumes: Iterable[str]) -> bool:
+    """Whether one of a volume's paths has this one. `/app/data` is taken to be `data`."""
+    places = [str(one) for one in (PurePosixPath(path), *PurePosixPath(path).parents)]
+    return any(
+        one == place or (one.startswith("/") and one.endswith(f"/{place}"))
+        for one in map(posixpath.normpath, volumes)
+        for place in places
+    )

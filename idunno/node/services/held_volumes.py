@@ -38,6 +38,7 @@ class HeldVolumes(VolumeAccess):
     def __init__(self, node: NodeContext, directory: str, discarded: DiscardedSets) -> None:
         self._node, self._folder, self._discarded = node, Path(directory, VOLUMES), discarded
         self._holder: Holder | None = None
+        self._ends: dict[Key, EndProcess] = {}  # also of processes without a volume, which may get one
         self._is_running = False
         node.applier.subscribe(self._follow, ModelChanged)
         node.server.register(HOLDER_COPY, self._copy)
@@ -55,7 +56,7 @@ class HeldVolumes(VolumeAccess):
             await self._holder.close()
 
     def is_needed(self, key: Key) -> bool:
-        if not self._node.machine.configs.of(key[0]).volumes:
+        if not self._node.machine.has_volume(key[0]):
             return False
         version = self._node.machine.registry.version(*key)
         return version is None or runs_code(version.runtime)
@@ -73,22 +74,29 @@ class HeldVolumes(VolumeAccess):
             await asyncio.sleep(POLL_S)
 
     @asynccontextmanager
-    async def turn(self, key: Key, end: EndProcess, *, may_wait: bool) -> AsyncIterator[None]:
+    async def turn(self, key: Key, end: EndProcess, *, may_wait: bool) -> AsyncIterator[bool]:
+        self._ends[key] = end
+        if not self.is_needed(key):
+            await self._discarded.keeper.before_start(key[0])
+            may_wait |= self.is_needed(key)  # it is being opened for the files of the last process
         async with AsyncExitStack() as stack:
+            has_volume = False
             while self.is_needed(key):
                 try:
                     await stack.enter_async_context(self._get(key[0]).turn(key[1], end))
+                    has_volume = True
                     break
                 except VolumeBusy:
                     if not may_wait:
                         raise
                 await self.wait(key)
-            yield
+            yield has_volume
 
     async def start(self, key: Key, spec: ProcessSpec, spawn: Spawn) -> Runner:
         return await self._get(key[0]).start(key[1], spec, spawn)
 
     def leave(self, key: Key) -> None:
+        self._ends.pop(key, None)
         if self._holder is not None and key[0] in self._holder.held:
             self._holder.held[key[0]].leave(key[1])
 
@@ -108,7 +116,7 @@ class HeldVolumes(VolumeAccess):
             from idunno.worker.volumes.holding import HolderNode
 
             holder = HolderNode(
-                node.id, node.cluster, node.files, self._folder, node.now_ms, self._discarded.for_volume
+                node.id, node.cluster, node.files, self._folder, node.now_ms, self._discarded, self._ends
             )
             self._holder = Holder(holder)
 

@@ -31,6 +31,7 @@ from idunno.scheduler.core.placement.holders import eligible
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.core.training_names import CONVERSIONS, TRAININGS
 from idunno.worker.caches import CacheSweeper
+from idunno.worker.discarded.following import Follower
 from idunno.worker.discarded.sets import DiscardedSets
 from idunno.worker.environments.environments import Environments
 from idunno.worker.hosting.model_code import ModelCode
@@ -88,9 +89,11 @@ class UserCode:
         self.discarded: DiscardedSets | None = None
         self.volumes: HeldVolumes | None = None
         if sandboxes is not None:
-            self.discarded = sets = DiscardedSets(sandboxes.directory, sandboxes.limits, node.cluster, node.wall_ms)
-            node.channels.folders.on_loaded = sets.on_loaded
-            node.applier.subscribe(lambda index, effect: sets.on_change(), ModelChanged)
+            self.discarded = sets = DiscardedSets(
+                node.id, sandboxes.directory, sandboxes.limits, node.cluster, node.wall_ms
+            )
+            node.channels.folders.writes = Follower(sets, node.cluster)
+            node.applier.subscribe(lambda index, effect: sets.on_change(getattr(effect, "model", "")), ModelChanged)
             self.volumes = HeldVolumes(node, sandboxes.directory, sets)
             self.containers = ContainerCheck(
                 node, introduction, config.containers, _why_no_containers, lambda: sandboxes.podman.trial()

@@ -12,8 +12,8 @@ import msgspec
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.findings import Finding, Gain, Kind, Offer, Remedy, findings_of
-from idunno.models.hosted.changed_files import is_within
 from idunno.models.hosted.links import links_in
+from idunno.models.hosted.volumes import is_within
 from idunno.models.hosted.web import WEB
 from idunno.models.known.pythons import SUPPORTED
 from idunno.planner.advice.attempts import Attempt, plan_attempt, with_first_script

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from idunno.models.findings import Finding, Kind
-from idunno.models.hosted.changed_files import is_within
+from idunno.models.hosted.volumes import is_within
 from idunno.models.kinds.ignore_file import IGNORE, IgnoreFile
 from idunno.planner.projects.private_files import CREDENTIALS, IGNORED_DATA, PAGES
 from idunno.planner.projects.variables import supplied_names

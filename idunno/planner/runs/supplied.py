@@ -10,9 +10,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from idunno.models.findings import Finding, Kind
-from idunno.models.hosted.changed_files import is_within
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.stopping import stop_timeout_s
+from idunno.models.hosted.volumes import is_within
 
 ENV_FILE_BYTES_MAX: Final = 1024 * 1024
 _ASSIGNMENT: Final = re.compile(r"(?m)^[^\w#\n]*+(?:export )?([\w.-]+)[ \t]*=")

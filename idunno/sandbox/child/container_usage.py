@@ -7,14 +7,11 @@ import struct
 from typing import Final, NamedTuple
 
 from idunno.base.memory_files import memory_file
-from idunno.sandbox.volumes.changes import CHANGES_MAX, Change
 
 _SUMS: Final = struct.Struct("dqqqqqq")
-_CHANGE: Final = struct.Struct("q200s?201s")
 _NUMBER: Final = struct.Struct("q")
-_ASKED_AT: Final = _SUMS.size + CHANGES_MAX * _CHANGE.size
-_ANSWERED_AT: Final = _ASKED_AT + _NUMBER.size
-"""The number of the node's last request for the changes, and of the last one that they answer."""
+_CHANGED_AT, _OTHER_AT, _ASKED_AT, _ANSWERED_AT = (_SUMS.size + number * _NUMBER.size for number in range(4))
+"""The last two number the node's last request for a measurement, and the last answered one."""
 
 
 class Usage(NamedTuple):
@@ -41,31 +38,35 @@ class UsageFile:
     def read(self) -> Usage:
         return Usage(*_SUMS.unpack(self._read(_SUMS.size, 0)))
 
-    def write_changes(self, changes: list[Change]) -> None:
-        rows = ((one.time_ns, os.fsencode(one.path), one.is_database, os.fsencode(one.to_keep)) for one in changes)
-        content = b"".join(_CHANGE.pack(*row) for row in rows)
-        os.pwrite(self.descriptor, content.ljust(CHANGES_MAX * _CHANGE.size, b"\0"), _SUMS.size)
+    def write_changed_ns(self, time_ns: int) -> None:
+        self._write_number(time_ns, _CHANGED_AT)
 
-    def read_changes(self) -> list[Change]:
-        """As from `most_telling`."""
-        rows = _CHANGE.iter_unpack(self._read(CHANGES_MAX * _CHANGE.size, _SUMS.size))
-        changes = (Change(time_ns, _text(path), flag, _text(to_keep)) for time_ns, path, flag, to_keep in rows)
-        return [one for one in changes if one.time_ns]
+    def changed_ns(self) -> int:
+        """When a file or folder that may have data has last changed."""
+        return self._number(_CHANGED_AT)
+
+    def write_other_bytes(self, size: int) -> None:
+        """The node measures the layer from now on. This is the size of what is not kept."""
+        self._write_number(size + 1, _OTHER_AT)
+
+    def other_bytes(self) -> int | None:
+        """None: the node does not measure the layer."""
+        return number - 1 if (number := self._number(_OTHER_AT)) else None
 
     def ask_for_changes(self) -> int:
         """Returns the number that `answered` reaches when they have been listed again."""
         number = self.asked() + 1
-        os.pwrite(self.descriptor, _NUMBER.pack(number), _ASKED_AT)
+        self._write_number(number, _ASKED_AT)
         return number
 
     def asked(self) -> int:
-        return int(_NUMBER.unpack(self._read(_NUMBER.size, _ASKED_AT))[0])
+        return self._number(_ASKED_AT)
 
     def write_answered(self, number: int) -> None:
-        os.pwrite(self.descriptor, _NUMBER.pack(number), _ANSWERED_AT)
+        self._write_number(number, _ANSWERED_AT)
 
     def answered(self) -> int:
-        return int(_NUMBER.unpack(self._read(_NUMBER.size, _ANSWERED_AT))[0])
+        return self._number(_ANSWERED_AT)
 
     @property
     def is_closed(self) -> bool:
@@ -75,10 +76,13 @@ class UsageFile:
         descriptor, self.descriptor = self.descriptor, -1
         os.close(descriptor)
 
+    def _write_number(self, number: int, offset: int) -> None:
+        if not self.is_closed:
+            os.pwrite(self.descriptor, _NUMBER.pack(number), offset)
+
+    def _number(self, offset: int) -> int:
+        return int(_NUMBER.unpack(self._read(_NUMBER.size, offset))[0])
+
     def _read(self, size: int, offset: int) -> bytes:
         content = os.pread(self.descriptor, size, offset) if self.descriptor >= 0 else b""
         return content.ljust(size, b"\0")
-
-
-def _text(field: bytes) -> str:
-    return field.rstrip(b"\0").decode(errors="replace")

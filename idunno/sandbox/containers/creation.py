@@ -18,6 +18,7 @@ from idunno.sandbox.child.container import KILLED
 from idunno.sandbox.containers import network
 from idunno.sandbox.containers.configuration import Storage, error_in
 from idunno.sandbox.containers.enclosure import CACHES, HOME, IMAGES, VOLUME, Enclosure, Mount
+from idunno.sandbox.containers.image_files import ImageFiles
 from idunno.sandbox.containers.layer_links import link_layers
 from idunno.sandbox.containers.users import Users
 from idunno.sandbox.volumes.layout import VolumeMount
@@ -148,14 +149,26 @@ def image_settings(enclosure: Enclosure, image: str) -> ImageSettings:
 
 def why_no_init(enclosure: Enclosure, image: str, variable_names: Sequence[str]) -> str:
     """Why INIT cannot start the image's command; "" if it can. Raises OSError."""
-    from idunno.sandbox.containers.volume_mounts import ImageFiles  # other containers need no tarfile
-
     for name in variable_names:
         if not (name.isascii() and name.isidentifier()):
             return f"{INIT[0]} would drop the variable {name[:80]}"
     container = enclosure.podman("create", *NEVER_STARTED, "--", image).strip()
     files = ImageFiles(enclosure.path(enclosure.podman("mount", container).strip()))
     return "" if files.find(INIT[0]).is_file() else f"the image has no {INIT[0]}"
+
+
+def create(enclosure: Enclosure, options: Sequence[str], image: str, scratch: str) -> Path:
+    """Create the container, and return Podman's folder for its layer. Raises OSError."""
+    before = set(Path(scratch).glob("*/diff"))
+    enclosure.podman("create", *options, "--", image)
+    (root,) = set(Path(scratch).glob("*/diff")) - before
+    return root.parent
+
+
+def lower_layers(layer: Path, images: str) -> list[str]:
+    """The folders of the image's layers, the topmost first. `layer`: as from `create`."""
+    names = (layer / "lower").read_text().split(":") if (layer / "lower").exists() else []
+    return [os.path.realpath(f"{images}/overlay/{name}") for name in names]
 
 
 def make_folders(enclosure: Enclosure, folders: Sequence[str]) -> None:

@@ -21,7 +21,7 @@ from idunno.sandbox.caches import plan as caches
 from idunno.sandbox.child.container import helper_command
 from idunno.sandbox.containers.configuration import error_in, search_path
 from idunno.sandbox.containers.requirements import why_not, why_old_podman, with_fix
-from idunno.sandbox.volumes.layout import CONTAINERS, DISCARDED, FILES, SUBORDINATE, VOLUMES
+from idunno.sandbox.volumes.layout import CONTAINERS, DISCARDED, FILES, RECORD, SUBORDINATE, VOLUMES
 
 __all__ = ["FOLDER", "Podman", "helper_variables", "remove_all", "why_not"]
 
@@ -79,7 +79,7 @@ class Podman:
 
     async def remove(self, scratch: str) -> None:
         try:
-            if await asyncio.to_thread(os.path.exists, scratch):
+            if await asyncio.to_thread(lambda: os.path.exists(scratch) and not os.path.exists(f"{scratch}/{RECORD}")):
                 await _call(["remove", scratch], REMOVAL_S)
         except ModelFailed as error:  # the next start of the node tries again
             log.warning("folder of a container not removed", extra={"path": scratch, "error": str(error)})

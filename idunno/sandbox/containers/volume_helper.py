@@ -19,12 +19,13 @@ from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import Corrupt
+from idunno.base.os_errors import is_dir
 from idunno.ipc.parent import die_with
 from idunno.sandbox.child.pidfds import pidfd_open, pidfd_send_signal
 from idunno.sandbox.containers.commands import remove_folder
 from idunno.sandbox.containers.users import new_users
-from idunno.sandbox.volumes import discarded, incoming, owners, packing, parts, places, trees
-from idunno.sandbox.volumes.changes import Change
+from idunno.sandbox.kept import baselines, loans, sets, taking, view
+from idunno.sandbox.volumes import incoming, owners, packing, parts, places, trees
 from idunno.sandbox.volumes.layout import FILES, MIRROR
 from idunno.sandbox.volumes.mirror import Mirror
 
@@ -38,7 +39,7 @@ GROWTH_BYTES: Final = 256 * 1024**2
 
 
 class Jobs:
-    """The work on the folder of one volume or set. `root_id` is as in `owners.in_container`."""
+    """The work on the folder of a volume, set or process. `root_id`: see `owners.in_container`."""
 
     def __init__(self, folder: Path, root_id: int | None) -> None:
         self._folder, self._files, self._root_id = folder, folder / FILES, root_id
@@ -46,7 +47,7 @@ class Jobs:
         self._deadline_s = 0.0
 
     def measure(self) -> int:
-        return trees.stored_bytes(self._files)
+        return view.sizes(self._folder).volume_bytes
 
     def mirror(self, mapped: list[int]) -> str:
         """Returns the mirror's digest."""
@@ -94,15 +95,28 @@ class Jobs:
     def filled(self) -> list[str]:
         return places.Places(self._files, warn=lambda text: None).filled()
 
-    def taken_from(self, name: str) -> list[str]:
-        return places.Places(self._files, warn=lambda text: None).taken_from(name)
+    def begin_loan(self, process: str, paths: list[str], keeps: bool) -> None:
+        loans.begin_loan(self._folder, process, paths, keeps=keeps)
 
-    def tidy_set(self, foreign: list[str]) -> None:
-        for path in discarded.tidy(self._folder, foreign):
+    def begin_takeover(self, process: str, paths: list[str], keeps: bool) -> None:
+        loans.begin_takeover(self._folder, process, paths, keeps=keeps)
+
+    def end_loan(self, loaded_ns: int) -> bool:
+        return taking.end_loan(self._folder, loaded_ns)
+
+    def after_load(self, volume: str) -> None:
+        baselines.after_load(self._folder, Path(volume) if volume else None)
+
+    def summary(self, loaded_ns: int) -> sets.Summary:
+        return sets.summary(self._folder, loaded_ns)
+
+    def tidy_set(self, loaded_ns: int, foreign: list[str]) -> None:
+        for path in sets.tidy(self._folder, loaded_ns, foreign):
             _remove(path)
 
-    def changes(self, since_ns: int, taken: list[str]) -> tuple[int, list[Change]]:
-        return discarded.changes_in(self._files, since_ns, taken, is_layer=self._root_id is not None)
+    def remove_folders(self) -> None:
+        for path in filter(is_dir, self._folder.iterdir()):
+            _remove(path)
 
     def take_back(self) -> None:
         self.remove_leftovers()  # no later helper has the rights
@@ -117,7 +131,7 @@ class Jobs:
             _remove(folder)
 
     def watch(self, runner: int, deadline_s: float) -> None:
-        """Respond with the size again and again. Kill the runner when the lease ends, which a
+        """Respond with the sizes again and again. Kill the runner when the lease ends, which a
         hanging node would not. Each further line is a new deadline, by CLOCK_BOOTTIME."""
         self._deadline_s = deadline_s
         threading.Thread(target=self._end_at_deadline, args=[pidfd_open(runner)], daemon=True).start()
@@ -127,7 +141,7 @@ class Jobs:
 
     @cached_property
     def _mirror(self) -> Mirror:
-        return Mirror(self._folder / MIRROR, MIRROR_RESERVE_BYTES)
+        return Mirror(self._folder / MIRROR, MIRROR_RESERVE_BYTES, lambda top: view.walk(top.parent))
 
     def _content(self) -> parts.Content:
         return self._mirror.content() if self._is_mirrored else packing.content(self._files, self._root_id)
@@ -142,10 +156,10 @@ class Jobs:
         while True:
             before_s, free = time.thread_time(), self._free_bytes()
             try:
-                size = self.measure()
+                sizes = view.sizes(self._folder)
             except OSError:  # the next copy reports why
-                size = None
-            _respond([size, self._free_bytes()])
+                sizes = None
+            _respond([sizes, self._free_bytes()])
             due_s = time.monotonic() + (time.thread_time() - before_s) * PAUSE_FACTOR
             time.sleep(CHECK_S)
             while time.monotonic() < due_s and self._free_bytes() > free - GROWTH_BYTES:

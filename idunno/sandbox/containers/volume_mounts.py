@@ -6,75 +6,29 @@ A file is no mount, because SQLite must find its journal beside it after a crash
 
 from __future__ import annotations
 
-import errno
 import io
 import os
 import re
 import tarfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path, PurePosixPath
 from typing import Final
 
 from idunno.sandbox.caches.opened import OpenCaches
 from idunno.sandbox.containers import creation
 from idunno.sandbox.containers.enclosure import CACHES, VOLUME, Enclosure
-from idunno.sandbox.volumes.discarded import Takeover
+from idunno.sandbox.containers.image_files import ImageFiles
+from idunno.sandbox.kept import deleted, lending
+from idunno.sandbox.kept.layers import Layer
 from idunno.sandbox.volumes.layout import WHOLE, VolumeMount
 from idunno.sandbox.volumes.owners import Owner, give_to
 from idunno.sandbox.volumes.places import Places, Warn, code_refusal
 from idunno.sandbox.volumes.replaced_links import WatchedLink, held
 
-LINKS_MAX: Final = 40
-TABLE_BYTES_MAX: Final = 1024 * 1024
 NAMES_SHOWN: Final = 5
 _ORIGINAL: Final = "idunno-original"
 _SCRIPT: Final = re.compile(r"[\w./-]+\.(?:py|sh|R|js)\b")
 _MODULE: Final = re.compile(r"(?<=-m )[\w.]+|[\w.]+(?=:[A-Za-z_])")
-
-
-class ImageFiles:
-    """The files of a container that has not started, below `root`. Methods raise OSError."""
-
-    def __init__(self, root: Path) -> None:
-        self._root = root
-
-    def resolved(self, path: str | PurePosixPath) -> PurePosixPath:
-        """Without links, which the kernel would resolve from our root. It need not exist."""
-        done, pending, links = PurePosixPath("/"), list(reversed(str(path).split("/"))), 0
-        while pending:
-            name = pending.pop()
-            done = done.parent if name == ".." else done / name
-            if name not in ("", ".", "..") and self._below(done).is_symlink():
-                if (links := links + 1) > LINKS_MAX:
-                    raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), str(path))
-                target = os.readlink(self._below(done))
-                done = PurePosixPath("/") if target.startswith("/") else done.parent
-                pending.extend(reversed(target.split("/")))
-        return done
-
-    def find(self, path: str | PurePosixPath) -> Path:
-        return self._below(self.resolved(path))
-
-    def account(self, user_and_group: str) -> tuple[Owner, str]:
-        """The ids and the home of an image's USER."""
-        user, _, group = user_and_group.partition(":")
-        unlisted = ["", "", user or "0", "0", "", ""]
-        _, _, user_id, group_id, _, home, *_ = self._row("/etc/passwd", user or "0", 6) or unlisted
-        if group:
-            group_id = (self._row("/etc/group", group, 3) or ["", "", group])[2]
-        if not (user_id.isdecimal() and group_id.isdecimal()):
-            raise OSError(f"its USER {user_and_group[:80]} is not in its /etc/passwd or /etc/group")
-        return Owner(int(user_id), int(group_id)), home
-
-    def _row(self, table: str, name_or_id: str, columns: int) -> list[str]:
-        if not (path := self.find(table)).is_file():
-            return []
-        with path.open(errors="replace") as file:
-            rows = [line.split(":") for line in file.read(TABLE_BYTES_MAX).splitlines()]
-        return next((row for row in rows if len(row) >= columns and name_or_id in (row[0], row[2])), [])
-
-    def _below(self, path: PurePosixPath) -> Path:
-        return self._root / path.relative_to("/")
 
 
 def original_files(enclosure: Enclosure, image: str) -> ImageFiles:
@@ -112,23 +66,20 @@ def cache_mounts(
 
 
 class VolumeMounts:
-    """Call `fill` before the container is created, and `link` before it starts. Raises OSError."""
+    """Call `fill` before the container is created, and `lend` and `link` before it starts. They
+    raise OSError."""
 
     def __init__(
         self,
         enclosure: Enclosure,
         volume: VolumeMount,
         image: ImageFiles,
-        settings: creation.ImageSettings,
-        variables: Mapping[str, str],
+        layer: Layer,
     ) -> None:
         self._enclosure, self._top = enclosure, Path(volume.files)
-        self._image, self._discarded = image, volume.discarded
-        user, home = self._image.account(settings.user)
-        self._root_id = enclosure.users.root_id
-        self._owner = Owner(self._root_id + user.user, self._root_id + user.group)
-        self._working = self._image.resolved(settings.working_directory)
-        self._home = self._image.resolved(variables.get("HOME") or settings.home or home or self._working)
+        self._image, self._keeps, self._bases = image, volume.keeps, layer.bases
+        self._root_id, self._owner = enclosure.users.root_id, Owner(*layer.user)
+        self._working, self._home = PurePosixPath("/", layer.working or ""), PurePosixPath("/", layer.home or "")
         self._links: dict[PurePosixPath, Path] = {}
         self.targets = {self._target(path): path for path in volume.paths}
 
@@ -136,12 +87,14 @@ class VolumeMounts:
         """Returns the options of `podman create`."""
         give_to(self._top, self._owner, self._root_id)
         self._top.chmod(0o777)  # as for a new folder in places.py
-        places, code = Places(self._top, warn, self._set_owner), self._code(" ".join(command))
+        lending.gather(self._top, self._bases)
+        places = Places(self._top, warn, self._set_owner, deleted=deleted.read(self._top))
+        code = self._code(" ".join(command)) if self.targets else []
         options = []
         for target, path in sorted(self.targets.items()):
             if target.parent == target or any(file.is_relative_to(target) for file in code):
                 raise code_refusal(path)
-            place = places.prepare(path, self._image.find(target), self._spellings(target), self._takeover(target))
+            place = places.prepare(path, self._image.find(target), self._spellings(target))
             source = VOLUME / place.path.relative_to(self._top)
             if ":" in f"{source}{target}":
                 raise OSError(f"the volume path {path} leads to a name with a colon, which Podman cannot mount")
@@ -150,6 +103,16 @@ class VolumeMounts:
             else:
                 options.append(f"--volume={source}:{target}")
         return [*options, f"--volume={VOLUME}:{WHOLE}"] if self._links else options
+
+    def lend(self, root: Path) -> None:
+        """Move the kept files into the container's layer, which must not be mounted."""
+        if not self._keeps:
+            return
+        if deleted.read(self._top):  # only its storage driver knows how a layer marks a deletion
+            lending.remove_deleted(self._top, self._bases, _files_of(self._enclosure, creation.NAME).find("/"))
+            self._enclosure.podman("unmount", creation.NAME)
+        declared = [str(target.relative_to("/")) for target in self.targets]
+        lending.lend(self._top, self._bases, declared, root, self._image.find("/"))
 
     def link(self, warn: Warn) -> dict[str, WatchedLink]:
         """Returns the links by their paths in the container."""
@@ -167,11 +130,6 @@ class VolumeMounts:
             str(target): WatchedLink(held(files.find(target.parent) / target.name), held(place), warn)
             for target, place in self._links.items()
         }
-
-    def _takeover(self, target: PurePosixPath) -> Takeover | None:
-        if not self._discarded:
-            return None
-        return Takeover.of(self._discarded, self._image.find("/"), target.relative_to("/"), is_whole=False)
 
     def _target(self, path: str) -> PurePosixPath:
         return self._image.resolved(self._home / path[2:] if path.startswith("~/") else self._working / path)

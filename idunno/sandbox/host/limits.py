@@ -103,10 +103,12 @@ async def exceeded_limit(
     of_container: Callable[[], Usage],
     volume: str = "",
     caches: CachePlan | None = None,
+    known_bytes: Callable[[], int | None] = lambda: None,
 ) -> str:
     """Monitor a process that writes in `folder`. Returns why it must end; "" if it is exiting.
     `own_limit`: its model's, of memory. The node can bear a late check of that one. Of the folder
-    `volume`, only open files without a name count here. `caches`: those of its container."""
+    `volume`, only open files without a name count here. `caches`: those of its container.
+    `known_bytes`: what counts of `folder`; None: all of it is measured here."""
     loop = asyncio.get_running_loop()
     ticks, in_files, disk_due_s, is_stale = -1, 0, 0.0, True
     container, share = Usage(), DiskShare()
@@ -125,7 +127,7 @@ async def exceeded_limit(
         is_stale = is_stale or has_worked
         if is_stale and loop.time() >= disk_due_s:
             try:
-                in_files, stored, free = await asyncio.to_thread(_file_usage, pid, folder, volume)
+                in_files, stored, free = await asyncio.to_thread(_file_usage, pid, folder, volume, known_bytes())
             except OSError as error:
                 return f"its folder cannot be measured: {error.strerror}"
             stored = max(0, stored + container.stored_bytes - exempt_bytes())
@@ -184,7 +186,7 @@ def _usage(pid: int) -> tuple[int, int, int]:
     return ticks, kilobytes * 1024, int(status[b"Threads"])
 
 
-def _file_usage(pid: int, folder: str, volume: str) -> tuple[int, int, int]:
+def _file_usage(pid: int, folder: str, volume: str, known_bytes: int | None) -> tuple[int, int, int]:
     """The process's bytes in memory files and on the disk, and the disk's free bytes."""
     unlinked: dict[tuple[int, int], tuple[bool, int]] = {}
     with suppress(FileNotFoundError, PermissionError):  # the process is ending
@@ -201,4 +203,8 @@ def _file_usage(pid: int, folder: str, volume: str) -> tuple[int, int, int]:
     in_memory = sum(size for is_memory, size in unlinked.values() if is_memory)
     on_disk = sum(size for is_memory, size in unlinked.values() if not is_memory)
     disk = os.statvfs(folder)
-    return in_memory, on_disk + stored_bytes(folder), disk.f_bavail * disk.f_frsize
+    return (
+        in_memory,
+        on_disk + (stored_bytes(folder) if known_bytes is None else known_bytes),
+        disk.f_bavail * disk.f_frsize,
+    )

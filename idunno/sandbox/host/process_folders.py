@@ -17,7 +17,7 @@ from typing import Final
 from idunno.base.tasks import in_thread
 from idunno.sandbox.child.packages import LIBRARIES
 from idunno.sandbox.host import folders
-from idunno.sandbox.volumes.layout import OWN, SANDBOXES
+from idunno.sandbox.volumes.layout import GIVEN, OWN, RECORD, SANDBOXES, TEMPORARY
 
 log = logging.getLogger("idunno.worker")
 
@@ -35,7 +35,8 @@ class ProcessFolder:
 
     def __init__(self, path: str, on_removed: Callable[[], None]) -> None:
         self.path, self._on_removed = path, on_removed
-        self.given, self.own = f"{path}/given", f"{path}/{OWN}"  # to read, and to write
+        self.given, self.own = f"{path}/{GIVEN}", f"{path}/{OWN}"  # to read, and to write
+        self.temporary = f"{self.own}/{TEMPORARY}"
         self._in_use, self._is_removed = threading.Lock(), False
 
     def use[T](self, work: Callable[[], T]) -> T:
@@ -49,8 +50,10 @@ class ProcessFolder:
     def make(self, environment: str) -> str:
         """Returns the empty folder for `packages.use_libraries`; "" if the environment has no
         shared libraries. Raises OSError."""
+        if os.path.exists(f"{self.path}/{RECORD}"):
+            raise OSError("the files of the previous process are not put away yet: see the node's log")
         folders.remove(self.path)  # a killed node leaves it
-        for path in (self.given, self.own):
+        for path in (self.given, self.own, self.temporary):
             os.makedirs(path, 0o700)
         if not environment or not os.path.isdir(f"{environment}/{LIBRARIES}"):
             return ""
@@ -68,7 +71,8 @@ class ProcessFolder:
     def _remove(self) -> None:
         with self._in_use:
             self._is_removed = True
-        folders.remove(self.path)
+        if not os.path.exists(f"{self.path}/{RECORD}"):
+            folders.remove(self.path)
 
 
 class ProcessFolders:
@@ -81,9 +85,10 @@ class ProcessFolders:
     def new(self) -> ProcessFolder:
         return self._take(f"{_THIS_RUN}-{next(_NUMBERS)}")
 
-    async def fixed(self, model: str) -> ProcessFolder:
-        """Waits until that of the model's previous process is removed. Raises OSError."""
-        name = FIXED + model
+    async def fixed(self, model: str, home: str = "") -> ProcessFolder:
+        """Waits until that of the model's previous process is removed. `home`: as in VolumeRecord.
+        Raises OSError."""
+        name = home or FIXED + model
         try:
             async with asyncio.timeout(TURN_S):
                 while name in self._taken:

@@ -175,6 +175,9 @@ class Sandbox:
         """The limit for which the process was ended, as a sentence."""
         self.copied_bytes = 0
         """What the node has put into `own`. It does not count towards the disk limit."""
+        self._other_bytes: int | None = None
+        if volume is not None:
+            self.on_measured(0)
         self.memory_limit = 0
         """That of its model, in bytes; 0: only the node's applies."""
         self.slows_prints = False
@@ -198,6 +201,18 @@ class Sandbox:
     @property
     def has_commands(self) -> bool:
         return self.commands is not None and self.commands.are_running
+
+    @property
+    def has_volume(self) -> bool:
+        """It may have got one since its start."""
+        return self._other_bytes is not None
+
+    def on_measured(self, other_bytes: int) -> None:
+        """Its volume measures its layer, and has its own limit for the kept files. This is the size
+        of the others."""
+        self._other_bytes = other_bytes
+        if self.container is not None:
+            self.container.usage.write_other_bytes(other_bytes)
 
     def container_usage(self) -> Usage:
         return Usage() if self.container is None else self.container.usage.read()
@@ -253,6 +268,7 @@ class Sandbox:
             Usage if self.commands is None else self.commands.charged_usage,
             self.volume.files if self.volume else "",
             self.container.caches if self.container else None,
+            lambda: None if self.container else self._other_bytes,
         )
 
     async def kill_commands_for(self, limit: str) -> bool:
@@ -368,7 +384,7 @@ class Sandboxes:
         loop, limits = asyncio.get_running_loop(), limits or self.limits
         interpreter = environment.interpreter if forks is None else forks.interpreter
         of_python = [*self._readable_of(interpreter), environment.folder, environment.lent, environment.bytecode]
-        folder = await self._folders.fixed(volume.model) if volume and not image else self._folders.new()
+        folder = await self._folders.fixed(volume.model, volume.home) if volume and not image else self._folders.new()
         own = folder.own
         plan = launcher.Plan(
             parent=os.getpid(),
@@ -388,7 +404,13 @@ class Sandboxes:
         )
         given = {name: value for name, value in (variables or {}).items() if not name.startswith("PYTHON")}
         # Without the last, joblib warns at each start that it cannot have more processes.
-        overrides = {"HOME": own, "TMPDIR": own, "USER": "idunno", "JOBLIB_MULTIPROCESSING": "0", **NO_LOOK_UPS}
+        overrides = {
+            "HOME": own,
+            "TMPDIR": folder.temporary,
+            "USER": "idunno",
+            "JOBLIB_MULTIPROCESSING": "0",
+            **NO_LOOK_UPS,
+        }
         if gpu is not None:
             packages = [gpu.packages] if gpu.packages else []
             plan = plan._replace(
@@ -400,8 +422,6 @@ class Sandboxes:
             overrides |= {**gpu.variables, "XDG_RUNTIME_DIR": own}  # some builds of Mesa crash without that
         if volume is not None:
             plan, inherited = plan._replace(volume=volume.files, file_bytes_max=2 * SIZE_MAX), (*inherited, volume.lock)
-            if volume.discarded and not image:
-                plan = plan._replace(read=[*plan.read, volume.discarded])
         container, supervisor = None, None
         try:
             container = ContainerFiles(self.podman, caches, limits) if image else None

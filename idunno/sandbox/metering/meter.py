@@ -7,18 +7,15 @@ import threading
 import time
 from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import suppress
-from functools import cache
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
-from idunno.models.hosted.changed_files import has_sources, path_to_keep
-from idunno.models.hosted.companions import is_duckdb_file
+from idunno.models.hosted.file_kinds import DATA, FileKinds
 from idunno.sandbox.caches.opened import OpenCaches
 from idunno.sandbox.child import namespaces
 from idunno.sandbox.child.container_usage import Usage, UsageFile
 from idunno.sandbox.metering.counters import GONE, CounterReader
 from idunno.sandbox.metering.pace import ENTRY_BYTES, PAUSE_FACTOR, FilesPace, MemoryPace, Work
-from idunno.sandbox.volumes.changes import Change, change_of, most_telling
 
 TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 SHARES_PAUSE_MAX_S: Final = 5.0
@@ -38,27 +35,26 @@ class Share(NamedTuple):
 
 class Meter:
     """The writer of a container's UsageFile. `first`: its process 1 in the enclosure's /proc.
-    `scratch`: the folder with its own layer. `working`: its working directory. `kept`: the files
-    of its volume. `commands` lists the processes of `idunno exec`."""
+    `scratch`: the folder with its own layer. `commands` lists the processes of `idunno exec`."""
 
     def __init__(
         self,
         first: Path,
         scratch: str,
         file: UsageFile,
-        working: str,
-        kept: Container[str],
+        kinds: FileKinds,
         caches: OpenCaches | None,
         commands: Callable[[], list[Path]] = list,
     ) -> None:
         self._commands = commands
-        self._working, self._kept, self._caches = os.path.normpath(working), kept, caches
+        self._kinds, self._caches = kinds, caches
         self._first, self._processes, self._scratch, self._file = first, first.parent, Path(scratch), file
         self._segments = _open_segments(first)
         self._reader = CounterReader(self._processes, scratch, *([caches.plan.folder] if caches else []))
         self._files_pace = FilesPace(self._reader.storage, self._reader.written_bytes)
         self._files_due = threading.Semaphore(0)
         self._asked = 0  # the node's last request for the changes
+        self._other_bytes = file.other_bytes()
         self._stored_bytes = self._memory_file_bytes = 0
         self._shared_bytes = self._mapped_bytes = self._resident_then = 0
         self._shared_due_s = 0.0
@@ -76,7 +72,9 @@ class Meter:
                 is_due = memory_pace.begin_if_due(counters, work, now_s) or not self._last_memory
                 self._report_processes(work.ticks / TICKS_PER_S, counters.threads, is_memory_due=is_due)
             asked_before, self._asked = self._asked, self._file.asked()
-            if self._files_pace.begin_if_due(work, now_s) or self._asked != asked_before:
+            other_before, self._other_bytes = self._other_bytes, self._file.other_bytes()
+            has_news = (self._asked, self._other_bytes) != (asked_before, other_before)
+            if self._files_pace.begin_if_due(work, now_s) or has_news:
                 self._files_due.release()
             on_reading()
             time.sleep(memory_pace.interval_s)
@@ -162,28 +160,17 @@ class Meter:
         unlinked = {key: size for files in self._of_each(_unlinked_files) for key, size in files.items()}
         in_memory = sum(size for (is_memory, _), size in unlinked.items() if is_memory)
         self._memory_file_bytes = in_memory + self._segment_bytes()
-        stored = sum(unlinked.values()) - in_memory
+        layer_bytes = self._measure_layer() if self._other_bytes is None else self._other_bytes
+        self._stored_bytes = sum(unlinked.values()) - in_memory + layer_bytes
 
-        def changes() -> Iterator[Change | None]:
-            nonlocal stored
-            for path, found in self._written():
-                stored += found.st_blocks * 512 + ENTRY_BYTES
-                if found.st_size:
-                    yield change_of(path, found, f"{self._first}/root{path}")
-
-        listed = most_telling(one for one in changes() if one is not None and one.path not in self._kept)
-        self._stored_bytes = stored
-        self._file.write_changes(list(self._with_paths_to_keep(listed)))
-
-    def _with_paths_to_keep(self, changes: list[Change]) -> Iterator[Change]:
-        @cache
-        def has_code(folder: str) -> bool:
-            is_home = folder == "/root" or os.path.dirname(folder) == "/home"
-            return is_home or has_sources(f"{self._first}/root{folder}")
-
-        for one in changes:
-            is_duckdb = is_duckdb_file(f"{self._first}/root{one.path}")
-            yield one._replace(to_keep=path_to_keep(one.path, self._working, "/", has_code, is_duckdb=is_duckdb))
+    def _measure_layer(self) -> int:
+        stored, changed_ns = 0, self._file.changed_ns()
+        for path, found in self._written():
+            stored += found.st_blocks * 512 + ENTRY_BYTES
+            if found.st_ctime_ns > changed_ns and self._kinds.of(path[1:]) is DATA:
+                changed_ns = found.st_ctime_ns
+        self._file.write_changed_ns(changed_ns)
+        return stored
 
     def _written(self) -> Iterator[tuple[str, os.stat_result]]:
         """By their paths in the container. `fwalk` follows no link that replaces a folder."""

@@ -11,6 +11,8 @@ FILES: Final = "files"
 """Only this is in the app's reach."""
 MIRROR: Final = "mirror"
 LOCK: Final = "lock"
+LOAN: Final = "loan"
+"""Exists while a process has the kept files (sandbox/kept/loans.py)."""
 CLUSTER: Final = "cluster"
 """Has the id of the cluster whose log last named the folder."""
 SUBORDINATE: Final = "subordinate"
@@ -29,10 +31,17 @@ CONTAINERS: Final = "containers"
 DISCARDED: Final = "discarded"
 """In a node's directory. It has a folder for each set, with FILES, SUBORDINATE and RECORD."""
 RECORD: Final = "record"
+"""A process's folder that has one is never removed, but becomes a set."""
 OWN: Final = "own"
 """In the folder of a sandboxed process: what becomes the FILES of its set."""
+GIVEN: Final = "given"
+"""Beside it: what the process may only read."""
+TEMPORARY: Final = "tmp"
+"""In OWN: its TMPDIR."""
 LAYERS: Final = "layers"
 """In the folder of a container: Podman's layers, of which one becomes the FILES of its set."""
+UNFINISHED: Final = ".idunno-unfinished"
+"""The start of the name of a file or folder that is not complete."""
 
 
 class VolumeMount(NamedTuple):
@@ -41,8 +50,14 @@ class VolumeMount(NamedTuple):
     files: str
     paths: Sequence[str]
     lock: int  # a descriptor, which it keeps open
-    discarded: str = ""  # the files of the set that its new paths take over
+    process: str = ""  # the name that its loan has for the process
+    keeps: bool = False  # the process gets the kept files
+    home: str = ""  # as in VolumeRecord
+
+    @property
+    def folder_name(self) -> str:
+        return self.files.split("/")[-2]
 
     @property
     def model(self) -> str:
-        return self.files.split("/")[-2].rsplit(".", 2)[0]
+        return self.folder_name.rsplit(".", 2)[0]

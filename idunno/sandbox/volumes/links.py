@@ -8,7 +8,7 @@ import errno
 import os
 import shutil
 import threading
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from functools import partial, wraps
 from pathlib import Path
 from typing import Any
@@ -18,16 +18,16 @@ from idunno.ipc import refusals
 from idunno.models.findings import Gain
 from idunno.models.hosted.link_advice import Advice
 from idunno.sandbox.volumes import replaced_links, trees
-from idunno.sandbox.volumes.discarded import Takeover
 from idunno.sandbox.volumes.places import Places, code_refusal, remove
 
 
 def link_paths(
-    top: Path, paths: Sequence[str], working: Path, home: Path, code: Sequence[Path], discarded: str = ""
+    top: Path, paths: Sequence[str], working: Path, home: Path, code: Sequence[Path], deleted: Container[str] = ()
 ) -> dict[Path, Path]:
-    """Returns the target of each link. `code`: what no path may contain. `discarded`: as in
-    VolumeMount. Raises OSError."""
-    places = Places(top, partial(refusals.warn, str(home)), follows=lambda link: _leads_out(link, located))
+    """Returns the target of each link. `code`: what no path may contain. `deleted`: as in Places.
+    Raises OSError."""
+    warn = partial(refusals.warn, str(home))
+    places = Places(top, warn, follows=lambda link: _leads_out(link, located), deleted=deleted)
     located: dict[Path, str] = {_locate(path, places, working, home): path for path in paths}
     links: dict[Path, Path] = {}
     for link, path in sorted(located.items()):
@@ -37,8 +37,7 @@ def link_paths(
             raise OSError(f"this version's folder is read-only, so it cannot have {path}: deploy with `--container`")
         if not links.keys().isdisjoint(link.parents):
             continue
-        takeover = Takeover.of(discarded, home, link.relative_to(home), is_whole=True) if discarded else None
-        links[link] = places.prepare(path, link, takeover=takeover).path
+        links[link] = places.prepare(path, link).path
         link.parent.mkdir(parents=True, exist_ok=True)
         remove(link)
         link.symlink_to(links[link])

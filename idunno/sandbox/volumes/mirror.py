@@ -50,9 +50,9 @@ class Mirror:
     list may hold anything. They do not grow into the disk's last `reserve_bytes`. All methods raise
     OSError, after which the object is of no use."""
 
-    def __init__(self, folder: Path, reserve_bytes: int = 0) -> None:
+    def __init__(self, folder: Path, reserve_bytes: int = 0, walk: trees.Walk = trees.walk) -> None:
         folder.mkdir(exist_ok=True)
-        self._folder, self._reserve_bytes = folder, reserve_bytes
+        self._folder, self._reserve_bytes, self._walk = folder, reserve_bytes, walk
         self._index = folder / f"index-{_BOOT_ID.read_text().strip()}"  # the files are not synced
         stored = json.loads(self._index.read_text()) if exists(self._index) else {}
         self._known = {path: Mirrored(*one) for path, one in stored.items()}
@@ -66,7 +66,7 @@ class Mirror:
         is cloned rather than compared, which changes the digest."""
         recent_ns = time.time_ns() - RECENT_NS
         known, self._entries, self.stored_bytes = {}, [], 0
-        for entry, found in packing.entries(top, root_id):
+        for entry, found in packing.entries(top, root_id, self._walk):
             status = found.status
             self._entries.append(entry)
             self.stored_bytes += trees.counted_bytes(status)
@@ -120,7 +120,7 @@ class Mirror:
         """The path and last change of each large file that an update would read for that change."""
         return {
             (entry.path, status.st_ctime_ns)
-            for entry, (_, status, _) in packing.entries(top, None)
+            for entry, (_, status, _) in packing.entries(top, None, self._walk)
             if entry.size >= LARGE_BYTES
             and status.st_ino not in mapped
             and self._known.get(entry.path) != Mirrored(_stamp(status), may_differ=False)

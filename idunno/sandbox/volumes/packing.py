@@ -16,10 +16,10 @@ from idunno.sandbox.volumes.owners import in_container, usable_mode
 from idunno.sandbox.volumes.parts import Content
 
 
-def entries(top: Path, root_id: int | None) -> Iterator[tuple[Entry, trees.Found]]:
+def entries(top: Path, root_id: int | None, walk: trees.Walk = trees.walk) -> Iterator[tuple[Entry, trees.Found]]:
     """Pipes, sockets and devices hold no data, and are left out."""
     first_paths: dict[int, str] = {}
-    for found in trees.walk(top):
+    for found in walk(top):
         status = found.status
         user, group = in_container(status.st_uid, root_id), in_container(status.st_gid, root_id)
         entry = Entry(found.path, FILE, stat.S_IMODE(status.st_mode), user, group, status.st_mtime_ns, status.st_size)

@@ -13,25 +13,24 @@ import os
 import posixpath
 import shutil
 import stat
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from pathlib import Path, PurePosixPath
 from typing import Final, NamedTuple
 
 from idunno.base import os_errors
 from idunno.formats.volume_copies import PLACES_FILE
-from idunno.models.hosted.changed_files import is_data
 from idunno.models.hosted.companions import folder_advice, has_companions, is_duckdb_file
 from idunno.models.hosted.downloads import is_download
+from idunno.models.hosted.file_kinds import DATA, FileKinds
 from idunno.sandbox.volumes import trees
-from idunno.sandbox.volumes.discarded import Overlay, Takeover, is_real_folder
+from idunno.sandbox.volumes.layout import UNFINISHED
 
 RECORD_BYTES_MAX: Final = 1024 * 1024
 SQLITE_JOURNALS: Final = ("-wal", "-journal")
-UNFINISHED: Final = ".idunno-unfinished"
 SAMPLE_BYTES: Final = 64 * 1024
 OFFERED_MAX: Final = 2_000
 """The downloads that are remembered for a place, so that 20 places fit into the record."""
-_TAKEN: Final = "//"
+_KINDS: Final = FileKinds("", "_home", in_container=False)
 Warn = Callable[[str], None]
 SetOwner = Callable[[Path, os.stat_result | None], None]
 """Gets a new entry of the volume, and the status of its original if it has one."""
@@ -46,7 +45,7 @@ class Place(NamedTuple):
 
 class Places:
     """Those of the volume in `top`. `follows`: whether a link among the originals stands for its
-    target. All methods raise OSError."""
+    target. `deleted`: the originals that the app has deleted. All methods raise OSError."""
 
     def __init__(
         self,
@@ -54,31 +53,23 @@ class Places:
         warn: Warn,
         set_owner: SetOwner = lambda path, original: None,
         follows: Callable[[Path], bool] = lambda link: False,
+        deleted: Container[str] = (),
     ) -> None:
         self._top, self._set_owner, self._follows = top, set_owner, follows
-        self._warn = warn
+        self._warn, self._deleted = warn, deleted
         self._known, self._originals = _read(top / PLACES_FILE)
 
     def other_spellings(self, path: str) -> list[str]:
         place = self._known.get(posixpath.normpath(path))
         return [spelling for spelling, its in self._known.items() if its == place]
 
-    def prepare(
-        self, path: str, original: Path, spellings: Sequence[str] = (), takeover: Takeover | None = None
-    ) -> Place:
-        """The place of a path, which is filled from `original` at its first use, with the files of
-        `takeover` over it. `spellings`: all that mean this path, the most portable one first."""
+    def prepare(self, path: str, original: Path, spellings: Sequence[str] = ()) -> Place:
+        """The place of a path, which is filled from `original` at its first use, under the kept
+        files that it has. `spellings`: all that mean this path, the most portable one first."""
         own = posixpath.normpath(path)
         known = next(filter(None, map(self.find, [own, *spellings])), "")
         name = known or _default_place(spellings[0] if spellings else own)
         place = self._with_parents(name)
-        if (
-            takeover is not None
-            and not known
-            and not os_errors.is_file(place)
-            and self._take_over(takeover, name, place)
-        ):
-            known = name
         is_file = _is_file(path, place, original)
         fingerprint, previous = self._fingerprint(original), self._originals.get(name)
         # A start that failed for lack of its downloads has not used up the first fill.
@@ -87,7 +78,7 @@ class Places:
             self._record(self._known, self._originals | {name: previous})
         if previous == UNFINISHED or (not known and not os_errors.is_file(place)):
             for ending in (*SQLITE_JOURNALS, "") if is_file else ("",):
-                self._fill(Overlay(Path(f"{original}{ending}")), Path(f"{place}{ending}"))
+                self._fill(Path(f"{original}{ending}"), Path(f"{place}{ending}"))
         if not is_file:
             self._make_folder(place)
         elif has_companions(own) or is_duckdb_file(str(place)):
@@ -118,21 +109,6 @@ class Places:
         """The paths that have had their first fill, in all spellings."""
         return list(self._known)
 
-    def taken_from(self, discarded: str) -> list[str]:
-        """The paths in this set whose files the volume has."""
-        sources = (str(value).partition("/") for key, value in self._originals.items() if key.endswith(_TAKEN))
-        return [path for name, _, path in sources if name == discarded]
-
-    def _take_over(self, takeover: Takeover, name: str, place: Path) -> bool:
-        """Returns False, and does nothing, if the set has nothing for the place."""
-        if (upper := takeover.overlay().upper) is None:
-            return False
-        endings = ("",) if is_real_folder(upper) else (*SQLITE_JOURNALS, "")
-        filled = [self._fill(takeover.overlay(ending), Path(f"{place}{ending}")) for ending in endings]
-        if all(filled):
-            self._record(self._known, self._originals | {name + _TAKEN: f"{takeover.name}/{takeover.path}"})
-        return True
-
     def _with_parents(self, name: str) -> Path:
         """The app may have left links, or changed the record."""
         place = self._top
@@ -150,26 +126,21 @@ class Places:
             self._set_owner(folder, None)
             trees.sync(folder.parent)
 
-    def _fill(self, source: Overlay, place: Path) -> bool:
-        """A folder exists already if a path in it was set earlier. It gets what it lacks. Returns
-        False if the volume has its own file in the place of one that a process has written."""
-        if source.top is None:
-            return True
-        if is_real_folder(place) and stat.S_ISDIR(self._top_status(source).st_mode):
+    def _fill(self, original: Path, place: Path) -> None:
+        """A folder exists already if it has kept files, or a path in it was set earlier. It gets
+        what it lacks."""
+        if is_real_folder(place) and self._is_folder(original):
             # A journal of another database would damage the volume's.
             stale = {name + ending for name in os.listdir(place) for ending in SQLITE_JOURNALS}
-            names = sorted(set(source.names()) - stale, reverse=True)  # a journal before its database
-            filled = [self._fill(source.below(name), place / name) for name in names]
-            return all(filled)
-        if os.path.lexists(place):
-            return source.upper is None
-        unfinished = place.with_name(UNFINISHED)
-        remove(unfinished)
-        if self._copy(source, unfinished):
-            trees.sync_tree(unfinished)
-            unfinished.rename(place)
-            trees.sync(place.parent)
-        return True
+            for name in sorted(set(os.listdir(original)) - stale, reverse=True):  # a journal before its database
+                self._fill(original / name, place / name)
+        elif not os.path.lexists(place):
+            unfinished = place.with_name(UNFINISHED)
+            remove(unfinished)
+            if self._copy(original, unfinished, str(place.relative_to(self._top))):
+                trees.sync_tree(unfinished)
+                unfinished.rename(place)
+                trees.sync(place.parent)
 
     def _add_downloads(self, original: Path, place: Path, offered: set[str]) -> bool:
         """Add new weights and caches, since the app cannot download them. Returns whether there
@@ -177,7 +148,7 @@ class Places:
         if self._downloads(original, place) <= offered:
             return False
         if not _has_files(place):
-            self._fill(Overlay(original), place)  # with the settings beside the weights
+            self._fill(original, place)  # with the settings beside the weights
             return True
         names = os.listdir(original) if is_real_folder(place) and self._is_folder(original) else []
         added = [self._add_downloads(original / name, place / name, offered) for name in names]
@@ -190,7 +161,7 @@ class Places:
         if self._is_folder(original):
             return any(self._hides(original / name, place / name) for name in os.listdir(original))
         if not os.path.lexists(place):
-            return is_data(str(place.relative_to(self._top))) and bool(self._fingerprint(original))
+            return _KINDS.of(str(place.relative_to(self._top))) is DATA and bool(self._fingerprint(original))
         return self._fingerprint(original) != self._fingerprint(place)
 
     def _downloads(self, original: Path, place: Path) -> set[str]:
@@ -201,18 +172,18 @@ class Places:
         is_brought = is_download(path) and os.path.lexists(original)
         return {hashlib.sha256(os.fsencode(path)).hexdigest()[:12]} if is_brought else set()
 
-    def _copy(self, source: Overlay, target: Path) -> bool:
+    def _copy(self, original: Path, target: Path, name: str) -> bool:
         """Returns False for what is left out: a deleted file, or a pipe, socket or device."""
-        if (original := source.top) is None:
+        if name in self._deleted or not os.path.lexists(original):
             return False
-        status = self._top_status(source)
+        status = self._status(original)
         if stat.S_ISLNK(status.st_mode):
             target.symlink_to(os.readlink(original))
         elif stat.S_ISDIR(status.st_mode):
             target.mkdir()
             target.chmod(status.st_mode & 0o777 | 0o700)
-            for name in source.names():
-                self._copy(source.below(name), target / name)
+            for entry in os.listdir(original):
+                self._copy(original / entry, target / entry, f"{name}/{entry}")
         elif stat.S_ISREG(status.st_mode):
             shutil.copyfile(original, target)
             target.chmod(status.st_mode & 0o777 | 0o600)
@@ -220,10 +191,6 @@ class Places:
             return False
         self._set_owner(target, status)
         return True
-
-    def _top_status(self, source: Overlay) -> os.stat_result:
-        assert source.top is not None
-        return source.top.lstat() if source.upper else self._status(source.top)
 
     def _status(self, original: Path) -> os.stat_result:
         return original.stat(follow_symlinks=os_errors.is_symlink(original) and self._follows(original))
@@ -259,6 +226,11 @@ def stored_at(top: Path, paths: Sequence[str]) -> list[str]:
     return [places.find(path) or _default_place(path) for path in map(posixpath.normpath, paths)]
 
 
+def recorded_places(top: Path) -> set[str]:
+    """The names of its declared paths, also of those that are unset by now."""
+    return set(_read(top / PLACES_FILE)[0].values())
+
+
 def copy_record(source: Path, target: Path) -> None:
     """Give the top folder of other files the places of a volume."""
     trees.write_atomically(target / PLACES_FILE, json.dumps(_read(source / PLACES_FILE)))
@@ -269,6 +241,10 @@ def code_refusal(path: str) -> OSError:
         f"the volume path {path} has the app's own code, which no deploy could change any more: "
         "name only the folders or files with its data"
     )
+
+
+def is_real_folder(path: Path) -> bool:
+    return not os_errors.is_symlink(path) and os_errors.is_dir(path)
 
 
 def remove(path: Path) -> None:
@@ -297,7 +273,7 @@ def _is_file(path: str, place: Path, original: Path) -> bool:
 
 def _read(record: Path) -> tuple[dict[str, str], dict[str, str]]:
     """The place of each spelling, and the fingerprint of each place's last original, with its
-    offered downloads under `PLACE/`, and the set that it has taken over under `PLACE//`. Without a
+    offered downloads under `PLACE/`. Without a
     valid record, each path has its default place, and keeps the files there."""
     if os_errors.is_symlink(record) or not os_errors.is_file(record) or record.stat().st_size > RECORD_BYTES_MAX:
         return {}, {}

@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import Final
 
 from idunno.sandbox.volumes import trees
-from idunno.sandbox.volumes.places import SQLITE_JOURNALS, UNFINISHED, Warn
+from idunno.sandbox.volumes.layout import UNFINISHED
+from idunno.sandbox.volumes.places import SQLITE_JOURNALS, Warn
 
 CHECK_S: Final = 0.2
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import errno
 import os
 import stat
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 from idunno.formats.volume_copies import ENTRY_BYTES, PIECE_BYTES_MAX
 
@@ -30,6 +30,9 @@ class Found(NamedTuple):
         return f"/proc/self/fd/{self.descriptor}"
 
 
+Walk: TypeAlias = Callable[[Path], Iterator[Found]]
+
+
 def walk(top: str | Path) -> Iterator[Found]:
     """The folder and all below it, by name, and each folder before its entries. Raises OSError."""
     with closing(os.open(top, os.O_PATH | os.O_NOFOLLOW)) as descriptor:
@@ -42,7 +45,7 @@ def _walk(found: Found) -> Iterator[Found]:
     yield found
     if not stat.S_ISDIR(found.status.st_mode):
         return
-    _allow(found, os.R_OK | os.X_OK)
+    allow(found, os.R_OK | os.X_OK)
     prefix = os.path.join(found.path, "")
     for name in sorted(os.listdir(found.handle)):
         try:
@@ -55,15 +58,23 @@ def _walk(found: Found) -> Iterator[Found]:
             os.close(descriptor)
 
 
-def stored_bytes(top: str | Path) -> int:
+class ByteCount:
     """Holes do not count, and the content of hard links counts once."""
-    total, linked = 0, set[int]()
-    for found in walk(top):
-        status = found.status
-        total += ENTRY_BYTES if status.st_ino in linked else counted_bytes(status)
+
+    def __init__(self) -> None:
+        self.total, self._linked = 0, set[int]()
+
+    def add(self, status: os.stat_result) -> None:
+        self.total += ENTRY_BYTES if status.st_ino in self._linked else counted_bytes(status)
         if status.st_nlink > 1:
-            linked.add(status.st_ino)
-    return total
+            self._linked.add(status.st_ino)
+
+
+def stored_bytes(top: str | Path) -> int:
+    count = ByteCount()
+    for found in walk(top):
+        count.add(found.status)
+    return count.total
 
 
 def counted_bytes(status: os.stat_result) -> int:
@@ -74,12 +85,12 @@ def counted_bytes(status: os.stat_result) -> int:
 
 
 def open_to_read(found: Found) -> int:
-    _allow(found, os.R_OK)
+    allow(found, os.R_OK)
     return os.open(found.handle, os.O_RDONLY)
 
 
 def pieces_of(found: Found) -> Iterator[tuple[int, bytes]]:
-    _allow(found, os.R_OK)
+    allow(found, os.R_OK)
     return pieces(found.handle, found.status.st_size)
 
 
@@ -144,7 +155,7 @@ def next_extent(file: int, offset: int) -> tuple[int, int] | None:
         return None
 
 
-def _allow(found: Found, access: int) -> None:
+def allow(found: Found, access: int) -> None:
     """A sandboxed app can create what its own user, which is the node's, may not read."""
     of_owner, mode = access << 6, stat.S_IMODE(found.status.st_mode)
     if mode & of_owner != of_owner and not os.access(found.handle, access):

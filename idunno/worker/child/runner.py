@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from idunno.base.errors import DiskFailed
 from idunno.ipc import control
 from idunno.ipc.activity import Symptom
 from idunno.ipc.control import (
@@ -58,7 +59,7 @@ from idunno.worker.child.cpu_use import CpuUse, ran_s, times_of_tree
 from idunno.worker.child.exchange import IMPORT, LOAD, TASK, Exchange
 from idunno.worker.child.process import ChildProcess
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels, allocated_bytes
-from idunno.worker.hosting.own_folder import OwnFolder
+from idunno.worker.hosting.own_folder import OwnFolder, Writes
 from idunno.worker.processes.reasons import Reason
 from idunno.worker.processes.runner import CpuTimes, NextTurn, ProcessRole
 from idunno.worker.processes.shared_files import SharedFiles
@@ -87,7 +88,7 @@ class ChildRunner:
         self._call = self._exchange.call
         self._folder = ""  # the model's, as the process sees it
         self._cpu_use: CpuUse | None = None
-        self._own: OwnFolder | None = None  # if its changes count
+        self._writes = Writes()
         if channel is not None:
             channel.memory_bytes = lambda: self.memory_bytes + self.command_bytes
 
@@ -135,9 +136,11 @@ class ChildRunner:
         return self._process.exit_reason
 
     async def unsaved_files(self) -> list[str]:
-        if self._own is None or self._channels.folders.is_ephemeral(self._own.model):
-            return []
-        return await self._own.changed_now()
+        return await self._writes.unsaved()
+
+    def on_measured(self, other_bytes: int) -> None:
+        self._sandbox.on_measured(other_bytes)
+        self._process.has_state = True
 
     async def cpu_times(self) -> dict[int, CpuTimes]:
         return await asyncio.to_thread(times_of_tree, self.pid)
@@ -196,9 +199,9 @@ class ChildRunner:
         own_timeout_s = request.signature.load_timeout_s if request.signature else await load_timeout_s(request.folder)
         request = replace(request, timeouts=request.timeouts.beside(own_timeout_s))
         timeout_s = request.timeouts.load_s or own_timeout_s or timeout_s
-        own = await self._set_up(request, role)
+        await self._set_up(request, role)
         if sandbox.volume is not None and sandbox.container is None:
-            request = replace(request, volume=sandbox.volume.files, discarded=sandbox.volume.discarded)
+            request = replace(request, volume=sandbox.volume.files, keeps=sandbox.volume.keeps)
 
         loaded = await self._call(replace(request, folder=self._folder, gpu=self._gpu), Loaded, LOAD, timeout_s)
         if (loaded.device and loaded.device.id) != (self._gpu and self._gpu.device.id):
@@ -211,12 +214,12 @@ class ChildRunner:
         process.call_s = request.timeouts.call_s or call_timeout_s(loaded.signature)
         self._exchange.total_s = 0.0
         self._cpu_use = CpuUse(self.pid, sandbox.container_usage, counts_waits=not process.is_web)
-        if (role.is_writable and not role.is_private) or sandbox.container is not None:
-            self._own = own
-            await own.count_changes_from_now()
-            if process.has_state and not role.is_private:
-                await self._channels.folders.on_loaded(own, sandbox, self)
-            await self._fail_if_killed()
+        try:
+            await self._writes.on_loaded(loaded)
+        except DiskFailed:
+            if self.alive:  # else its end is the better reason
+                raise
+        await self._fail_if_killed()
         if role.is_private:
             process.end_log()  # the rows of a replay or an example reach no log
         elif not role.is_standby:
@@ -228,7 +231,7 @@ class ChildRunner:
         if self._sandbox.kill_reason:
             await self._exchange.fail_as_dead()
 
-    async def _set_up(self, request: Load, role: ProcessRole) -> OwnFolder:
+    async def _set_up(self, request: Load, role: ProcessRole) -> None:
         """Give the process the model's files, log and limits."""
         process, sandbox = self._process, self._sandbox
         runs_code, self._folder = kind(request.runtime).runs_code, request.folder
@@ -244,11 +247,11 @@ class ChildRunner:
             process.stderr.mask = await asyncio.to_thread(Mask, request.secret_values)
         if sandbox.commands is not None:
             sandbox.commands.mask = process.stderr.mask
-        own = OwnFolder(role.model, role.version, sandbox.own, process.stderr.mask, sandbox.container, request.folder)
         if self.alive and runs_code:
-            self._channels.folders.add(own, sandbox, self._channels.log_of(role.model, role.version, self.pid))
+            folders, mask = self._channels.folders, process.stderr.mask
+            folders.add(OwnFolder(role.model, role.version, sandbox.own, mask), sandbox)
             await process.stop.on_code_loading(role.model, role.version, request.folder)
-        return own
+            self._writes = await folders.writes.follow(self, sandbox, request, role, mask)
 
     def activate(self, signature: Signature | None) -> None:
         self._process.is_standby = False

@@ -49,7 +49,11 @@ class ProcessSettings:
     @property
     def has_effects(self) -> bool:
         """Whether a process shares state with others, in a server or a volume."""
-        return bool(self.ports or self.links or self.volumes or self.keeps)
+        return bool(self.ports or self.links or self.has_volume)
+
+    @property
+    def has_volume(self) -> bool:
+        return bool(self.volumes) or self.keeps
 
 
 NO_SETTINGS: Final = ProcessSettings()
@@ -93,7 +97,10 @@ class ProcessSpec:
         if self.fetched is not None:  # a spare's libraries have read their variables already
             return False
         return (
-            self.network is None and not self.listens and self.gpu is None and not (self.image or self.settings.volumes)
+            self.network is None
+            and not self.listens
+            and self.gpu is None
+            and not (self.image or self.settings.has_volume)
         )
 
 

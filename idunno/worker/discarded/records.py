@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections import defaultdict
 from collections.abc import Container, Iterator, Sequence
 from typing import Final, NamedTuple
@@ -37,7 +38,7 @@ class SetRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     data_bytes: int = 0  # of its changed files
     files: list[str] = []  # a few of those, except what a volume has taken over
     has_database: bool = False  # among them
-    offered_to: list[str] = []  # the paths of a volume that has started with it
+    offered_to: list[str] = []  # the paths of the volume that has claimed it, or "."
     taken: list[str] = []  # its paths that a volume has taken over
     is_gone: bool = False  # its files are deleted
     gone_ms: int = 0  # when; 0: at its end
@@ -46,11 +47,18 @@ class SetRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     why_not_taken: str = ""  # why no volume has taken those
     is_saved: bool = False  # an owner has downloaded it
     home: str = ""  # the name of its folder in the sandbox
+    is_stateless: bool = False  # it is an engine, or a model.py that asks for several processes
+    awaits_volume: bool = False  # it has ended with data, and no volume has come since
+    lent_by: str = ""  # the folder of the volume whose loan it has
 
     @property
     def is_only_copy(self) -> bool:
         """Whether data would be lost with it. Release 0.8.0 has stored no `has_data`."""
         return bool(self.files) if self.has_data is None else self.has_data
+
+
+def new_name(model: str, version: int) -> str:
+    return f"{model}.{version}.{os.urandom(6).hex()}"
 
 
 def guardian_of(version: ModelRecord) -> str:

@@ -2,6 +2,7 @@
 
 Rule 1: Every end of a process renames its folder. Whether that is worth keeping is decided later.
 Rule 2: A set ends with its deployment only after a read that a quorum has confirmed.
+Rule 3: A set with a loan is part of its volume. Nothing here inspects or removes it.
 """
 
 from __future__ import annotations
@@ -9,9 +10,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import AsyncGenerator, Callable
-from contextlib import aclosing, suppress
-from dataclasses import dataclass, field
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from contextlib import aclosing, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -19,19 +19,16 @@ from typing import Final
 from msgspec.structs import replace
 
 from idunno.base.errors import DiskFailed, IdunnoError, NotFound, NotReady
+from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks, is_set_within
 from idunno.coordinator.ports import Log
-from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of
 from idunno.sandbox.host.limits import DISK_RESERVE, Limits
-from idunno.sandbox.host.sandboxes import Sandbox
-from idunno.sandbox.volumes.layout import DISCARDED, VolumeMount
-from idunno.worker.core.process_spec import ProcessSpec
+from idunno.sandbox.volumes.layout import DISCARDED, VOLUMES
 from idunno.worker.discarded import folders
 from idunno.worker.discarded.folders import SetFolder
-from idunno.worker.discarded.records import Room, SetRecord, excess, forgotten, guardian_of, has_deployment
-from idunno.worker.hosting.own_folder import OwnFolder
-from idunno.worker.processes import reasons
-from idunno.worker.processes.runner import Runner
+from idunno.worker.discarded.keeper import Keeper
+from idunno.worker.discarded.processes import AppProcess
+from idunno.worker.discarded.records import Room, SetRecord, excess, forgotten, has_deployment
 from idunno.worker.storage.stored_files import on_disk
 
 log = logging.getLogger("idunno.worker")
@@ -41,127 +38,100 @@ READ_S: Final = 30.0
 PROCESS_QUOTAS: Final = 4
 """A node's sets may take so many times what one process may write."""
 INSPECTIONS_AT_ONCE: Final = 2
-INSPECTIONS_MAX: Final = 120
-"""The attempts for one set, over an hour."""
+RETRY_S: Final = 5.0
+INSPECTION_MS: Final = 3_600_000
+"""A set that cannot be read for so long may have data."""
 TAKEOVER_S: Final = 120.0
-"""How long a start waits for the set that it takes over, before and after its load."""
-
-
-@dataclass(slots=True)
-class AppProcess:
-    """A process that has loaded, until its set is inspected."""
-
-    record: SetRecord
-    folder: OwnFolder | None = None  # None: it has ended with an earlier run of the node
-    runner: Runner | None = None
-    is_inspected: asyncio.Event = field(default_factory=asyncio.Event)
-
-    @property
-    def is_serving(self) -> bool:
-        return self.runner is not None and self.runner.alive and not self.runner.is_stopping
+"""How long a start waits for the set that has its files."""
 
 
 class DiscardedSets:
     """The sets in a node's `directory`. Call `on_change` when a model has changed."""
 
-    def __init__(self, directory: str, limits: Limits, cluster: Log, wall_ms: Callable[[], int]) -> None:
+    def __init__(self, node: NodeId, directory: str, limits: Limits, cluster: Log, wall_ms: Callable[[], int]) -> None:
         self._directory, self._parent = Path(directory), Path(directory, DISCARDED)
         self._limits, self._cluster, self._machine, self._wall_ms = limits, cluster, cluster.machine, wall_ms
         self.processes: dict[str, AppProcess] = {}
-        self.records: dict[str, SetRecord] = {}  # of the inspected sets
+        self.records: dict[str, SetRecord] = {}  # of the inspected sets, and of those with a loan
+        self.keeper = Keeper(node, cluster, self.processes, self.records, self._update)
         self._changed, self._inspecting = asyncio.Event(), asyncio.Semaphore(INSPECTIONS_AT_ONCE)
         self._one_change = asyncio.Lock()
         self._tasks, self._is_closed = Tasks(), False
 
     def open(self) -> None:
         """Call it before any process starts, and before the clean-up after a killed run."""
-        for record in folders.collect(self._directory, self._parent):
-            if record.ended_ms:
+        for record, path in folders.collect(self._directory, self._parent):
+            if record.ended_ms and path.parent == self._parent:
                 self.records[record.name] = record
             else:
-                self.processes[record.name] = AppProcess(record)
-                self._tasks.begin(self._inspect(record), "inspection of discarded files")
+                self._begin_inspection(AppProcess(record, SetFolder(path)))
         self._tasks.begin(self._sweep_for_ever(), "sweep of discarded files")
+        self.keeper.open()
 
     async def close(self) -> None:
         """The node's next start inspects the sets that are made from now on."""
         self._is_closed = True
+        await self.keeper.close()
         await self._tasks.end()
 
-    def on_change(self) -> None:
+    def on_change(self, model: str) -> None:
         self._changed.set()
+        self.keeper.on_change(model)
+
+    def record_of(self, name: str) -> SetRecord | None:
+        return self.processes[name].record if name in self.processes else self.records.get(name)
 
     # -- processes ---------------------------------------------------------------------------------
 
-    async def on_loaded(self, folder: OwnFolder, sandbox: Sandbox, runner: Runner) -> None:
-        if (version := await self._version(folder)) is not None:
-            await self._follow(self._new_record(version, folder, sandbox), folder, sandbox, runner)
-        if sandbox.volume is not None and sandbox.volume.discarded:
-            await self._note_takeover(sandbox.volume)
+    async def on_exit(self, process: AppProcess) -> None:
+        """Its sandbox is about to be closed."""
+        with suppress(DiskFailed):  # its inspection tries again
+            await self._put_away(process)
+        if not self._is_closed:
+            self._begin_inspection(process)
 
-    async def _version(self, folder: OwnFolder) -> ModelRecord | None:
-        """None: it was removed."""
-        if self._machine.registry.version(folder.model, folder.version) is None:  # the scheduler may be ahead
-            await self._cluster.read(READ_S)
-        return self._machine.registry.version(folder.model, folder.version)
+    async def _put_away(self, process: AppProcess) -> None:
+        def rename(path: Path) -> None:
+            self._parent.mkdir(0o700, exist_ok=True)
+            path.rename(target.path)
 
-    def _new_record(self, version: ModelRecord, folder: OwnFolder, sandbox: Sandbox) -> SetRecord:
-        return SetRecord(
-            name=f"{version.model}.{version.version}.{os.urandom(6).hex()}",
-            model=version.model,
-            version=version.version,
-            cluster=self._machine.roster.cluster,
-            request=version.request,
-            loaded_ns=folder.loaded_ns or 0,
-            in_container=sandbox.container is not None,
-            guarded_by=guardian_of(version),
-        )
+        if process.folder.path != (target := self._folder(process.record.name)).path:
+            await on_disk(lambda: rename(process.folder.path))
+            process.folder = target
 
-    async def _follow(self, record: SetRecord, folder: OwnFolder, sandbox: Sandbox, runner: Runner) -> None:
-        path = Path(sandbox.folder.path if sandbox.container is None else sandbox.container.folder)
+    def _begin_inspection(self, process: AppProcess) -> None:
+        self.processes[process.record.name] = process
+        self._tasks.begin(self._inspect(process), "inspection of discarded files")
 
-        async def make_set() -> None:
-            try:
-                await on_disk(partial(sandbox.folder.use, lambda: path.rename(self._parent / record.name)))
-            except DiskFailed as error:
-                log.warning("discarded files not kept", extra=_about(record, error))
-                self._finish(_lost(replace(record, ended_ms=self._wall_ms()), str(error)))
-                return
-            if not self._is_closed:
-                self._tasks.begin(self._inspect(record), "inspection of discarded files")
-
-        try:
-            await on_disk(partial(sandbox.folder.use, lambda: folders.prepare(path, record, self._parent)))
-        except DiskFailed as error:
-            log.warning("files of a process not safe from a kill of the node", extra=_about(record, error))
-        if runner.alive:  # else it has served nothing, and its folder may be gone
-            self.processes[record.name] = AppProcess(record, folder, runner)
-            sandbox.before_removal.append(make_set)
-            folder.leaves_set = True
-
-    async def _inspect(self, record: SetRecord) -> None:
-        record = await self._inspected(replace(record, ended_ms=self._wall_ms()))
-        if record.files:
+    async def _inspect(self, process: AppProcess) -> None:
+        is_fresh = not (process.record.ended_ms or process.record.lent_by)
+        process.record = replace(process.record, ended_ms=process.record.ended_ms or self._wall_ms())
+        found = await self._inspected(process)
+        claim = process.record  # a volume may have claimed it meanwhile
+        awaits_volume = is_fresh and bool(found.has_data) and not claim.lent_by
+        record = replace(found, lent_by=claim.lent_by, offered_to=claim.offered_to, awaits_volume=awaits_volume)
+        self.records[record.name] = process.record = record
+        if record.files or record.lent_by or record.offered_to:
             await self._store(record)
-            self.records[record.name] = record
+        if record.files and not record.lent_by:
             await self._keep_bounds()  # before anybody is told that it is kept
-        self._finish(self.records.get(record.name, record))
-
-    async def _inspected(self, record: SetRecord) -> SetRecord:
-        """A helper may fail to start while memory is short. What stays unreadable is given up."""
-        for attempts_left in reversed(range(INSPECTIONS_MAX)):
-            try:
-                async with self._inspecting:
-                    return await self._folder(record.name).inspected(record)
-            except DiskFailed as error:
-                log.warning("discarded files not inspected", extra=_about(record, error))
-            await asyncio.sleep(SWEEP_S if attempts_left else 0)
-        return _lost(record, "its node could not read it")
-
-    def _finish(self, record: SetRecord) -> None:
-        self.records[record.name] = record
         self.processes.pop(record.name).is_inspected.set()
-        self._changed.set()
+        self.on_change(record.model)
+
+    async def _inspected(self, process: AppProcess) -> SetRecord:
+        """A helper may fail to start while memory is short, and a rename on a full disk."""
+        while True:
+            try:
+                await self._put_away(process)
+                if process.record.lent_by:
+                    return replace(process.record, files=[], has_data=False)
+                async with self._inspecting:
+                    return await process.folder.inspected(process.record, process.mask)
+            except DiskFailed as error:
+                log.warning("discarded files not inspected", extra=_about(process.record, error))
+                if self._wall_ms() - process.record.ended_ms > INSPECTION_MS and not process.record.lent_by:
+                    return replace(process.record, files=["unknown files"], has_data=True)
+            await asyncio.sleep(RETRY_S)
 
     async def settle(self, model: str, timeout_s: float) -> None:
         """Wait for the sets of the model's processes that are ending, but not beyond that time."""
@@ -180,44 +150,48 @@ class DiscardedSets:
             async for piece in pieces:
                 self._check_kept(name)
                 yield piece
+        await self._update(replace(self.records[name], is_saved=True))
 
     def _check_kept(self, name: str) -> None:
-        if (record := self.records.get(name)) is None or record.is_gone:
+        if (record := self.records.get(name)) is None or record.is_gone or record.lent_by:
             raise NotFound(f"the set {name[:120]} is no longer kept: run the command again")
 
-    async def for_volume(self, name: str, version: int, spec: ProcessSpec) -> str:
-        """The files that a start of this version takes over, once their process has ended; "" if
-        there are none. Raises NotReady."""
+    async def on_claimed(self, name: str, volume: str, paths: Sequence[str]) -> None:
+        """The volume in the folder of this name has recorded a loan to the process or set."""
+        claim = {"lent_by": volume, "offered_to": list(paths) or ["."], "has_data": False, "awaits_volume": False}
         if (process := self.processes.get(name)) is not None:
-            if process.runner is not None:  # it still runs if a deploy has overtaken its restart
-                await process.runner.retire(reasons.VOLUME)
-            if not await is_set_within(process.is_inspected, TAKEOVER_S):
-                raise NotReady("the files that its volume takes over are not inspected yet: see the node's log")
-        record = self.records.get(name)
-        if record is None or record.is_gone or record.in_container != bool(spec.image):
-            return ""
-        starting = self._machine.registry.version(record.model, version)
-        may_read = version == record.version or record.guarded_by in ("", starting and deployer_of(starting))
-        has_new_path = not set(spec.settings.volumes) <= set(record.offered_to)
-        return str(self._folder(name).files) if may_read and has_new_path else ""
+            process.record = replace(process.record, why_not_taken="", **claim)
+            with suppress(DiskFailed):  # it has just been renamed, and its inspection stores the record
+                await process.folder.store(process.record)
+        if (record := self.records.get(name)) is not None:
+            await self._update(replace(record, why_not_taken="", **claim))
 
-    async def _note_takeover(self, volume: VolumeMount) -> None:
-        """A load waits for this, and the removal of another app's set may take long."""
-        try:
-            async with asyncio.timeout(TAKEOVER_S), self._one_change:
-                await self._record_takeover(volume)
-        except (DiskFailed, TimeoutError) as error:  # the set stays, and the next start tries again
-            log.warning("takeover of discarded files not recorded", extra={"model": volume.model, "error": repr(error)})
+    @asynccontextmanager
+    async def taking(self, name: str) -> AsyncIterator[SetRecord | None]:
+        """The context in which a volume ends its loan to a process that has exited. The rest of the
+        set is inspected afterwards. Raises NotReady."""
+        process = self.processes.get(name)
+        if process is not None and not await is_set_within(process.is_inspected, TAKEOVER_S):
+            raise NotReady("the files of the app's last process are not put away yet: see the node's log")
+        yield self.records.get(name)
+        self._release(name)
 
-    async def _record_takeover(self, volume: VolumeMount) -> None:
-        folder = SetFolder(Path(volume.discarded).parent)
-        if (record := self.records.get(folder.path.name)) is None:
-            return
-        taken = await folder.taken_by(volume.files)
-        record = await folder.inspected(replace(record, taken=list(taken), offered_to=list(volume.paths)))
-        self.records[record.name] = record
-        await self._store(record)
-        self._changed.set()
+    def _release(self, name: str) -> None:
+        if name not in self.processes and (record := self.records.pop(name, None)) is not None:
+            taken = [path for path in record.offered_to if path != "."]
+            self._begin_inspection(AppProcess(replace(record, lent_by="", taken=taken), self._folder(name)))
+
+    async def _end_orphaned_loans(self) -> None:
+        """Their volume was deleted, or the node was killed just after their end."""
+        from idunno.sandbox.kept.loans import Loan  # it would slow the start of every node
+
+        for record in [one for one in self.records.values() if one.lent_by and one.name not in self.processes]:
+            if self._machine.volumes.was_deleted(int(record.lent_by.split(".")[-2])):
+                await self._remove(record)
+                continue
+            loan = await on_disk(partial(Loan.of, self._directory / VOLUMES / record.lent_by))
+            if (loan is None or loan.process != record.name) and self.records.get(record.name) is record:
+                self._release(record.name)
 
     # -- the bounds --------------------------------------------------------------------------------
 
@@ -237,13 +211,14 @@ class DiscardedSets:
             await is_set_within(self._changed, SWEEP_S if self.records else None)
 
     async def _sweep(self) -> None:
+        await self._end_orphaned_loans()
         await self._keep_bounds()
         if all(has_deployment(self._machine, one) and not self._is_needless(one) for one in self.records.values()):
             return
         await self._cluster.read(READ_S)  # rule 2; a volume may also await a set without changes
         async with self._one_change:
-            for record in list(self.records.values()):
-                if record.name in self.processes:  # its inspection is about to end
+            for name in list(self.records):
+                if (record := self.records.get(name)) is None or record.lent_by or name in self.processes:
                     continue
                 if not has_deployment(self._machine, record):
                     await self._remove(record)
@@ -259,7 +234,7 @@ class DiscardedSets:
 
     async def _drop_excess(self) -> None:
         now_ms = self._wall_ms()
-        kept = [one for one in self.records.values() if not (one.is_gone or self._is_needless(one))]
+        kept = [one for one in self.records.values() if not (one.is_gone or one.lent_by or self._is_needless(one))]
         room = Room(PROCESS_QUOTAS * self._limits.disk_bytes, await self.lacking_bytes())
         for name, why in excess(kept, room, now_ms, [one.name for one in kept if self._is_awaited(one)]).items():
             log.warning("discarded files not kept", extra={"model": self.records[name].model, "error": why})
@@ -269,11 +244,12 @@ class DiscardedSets:
 
     def _is_needless(self, record: SetRecord) -> bool:
         """Whether it still has a folder, but no data that a volume lacks."""
-        return not (record.files or record.is_gone or self._is_awaited(record))
+        return not (record.files or record.is_gone or record.lent_by or self._is_awaited(record))
 
     def _is_awaited(self, record: SetRecord) -> bool:
         volume, paths = self._machine.volumes.find(record.model), self._machine.configs.of(record.model).volumes
-        return volume is not None and volume.takeover == record.name and not set(paths) <= set(record.offered_to)
+        is_claimed = bool(record.offered_to) and set(paths) <= set(record.offered_to)
+        return record.awaits_volume or (volume is not None and volume.takeover == record.name and not is_claimed)
 
     async def _drop(self, record: SetRecord, why: str) -> None:
         self.records[record.name] = record = replace(record, is_gone=True, not_kept=why)
@@ -284,7 +260,12 @@ class DiscardedSets:
     async def _remove(self, record: SetRecord) -> None:
         self.records[record.name] = replace(record, is_gone=True)
         await self._folder(record.name).remove()
-        del self.records[record.name]
+        self.records.pop(record.name, None)
+
+    async def _update(self, record: SetRecord) -> None:
+        if self.records[record.name] != record:
+            self.records[record.name] = record
+            await self._store(record)
 
     async def _store(self, record: SetRecord) -> None:
         try:
@@ -294,11 +275,6 @@ class DiscardedSets:
 
     def _folder(self, name: str) -> SetFolder:
         return SetFolder(self._parent / name)
-
-
-def _lost(record: SetRecord, why: str) -> SetRecord:
-    """That of a set which was never inspected, and so may have had data."""
-    return replace(record, files=["unknown files"], is_gone=True, not_kept=why)
 
 
 def _about(record: SetRecord, error: Exception) -> dict[str, str]:

@@ -5,14 +5,15 @@ volume or memory the next one needs."""
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import partial
 
-from idunno.base.errors import IdunnoError
+from idunno.base.errors import IdunnoError, NotReady
 from idunno.models.hosted.devices import Cards, DeviceUse
 from idunno.models.hosted.stopping import WORK_S
 from idunno.models.kinds import kind
+from idunno.worker.core.process_spec import ProcessSettings
 from idunno.worker.hosting.loads import ModelLoader
 from idunno.worker.hosting.model_code import ModelCode
 from idunno.worker.hosting.restarts import Restarts
@@ -111,12 +112,31 @@ class ProcessLoads:
 
     async def _load_into(self, process: Process, *, is_private: bool, replaces: Process | None) -> None:
         cards = await self._claim_cards(process)
-        turn = self._restarts.volumes.turn(self._key, self._give_up_volume, may_wait=not self._version.is_serving)
-        async with turn, self._loader.gpu_for_load(self._key) as gpu:
-            load = partial(self._starter.load, process, gpu, cards, is_private=is_private, replaces=replaces)
-            await self._restarts.load(process, load, may_fall_back=replaces is None)
+        is_extra = replaces is None and bool(self._processes.serving)
+        while True:
+            if is_extra and self._restarts.volumes.is_needed(self._key):
+                raise NotReady(f"model {self._key[0]} has a volume by now, and so only one process")
+            if await self._load_in_turn(process, cards, is_private=is_private, replaces=replaces):
+                break
+            process.revision = None  # so that its end releases nothing
+            await process.runner.close()
         if self._starter.device is not None:
             self.device = self._loader.memory.record_gpu_use(self._key, self._starter.device)
+
+    async def _load_in_turn(
+        self, process: Process, cards: Cards, *, is_private: bool, replaces: Process | None
+    ) -> bool:
+        """Returns False if another process has written the first kept file meanwhile."""
+        volumes = self._restarts.volumes
+        turn = volumes.turn(self._key, self._give_up_volume, may_wait=not self._version.is_serving)
+        async with turn as has_volume, self._loader.gpu_for_load(self._key) as gpu:
+
+            async def load(settings: ProcessSettings) -> None:
+                settings = dataclasses.replace(settings, keeps=has_volume)
+                await self._starter.load(process, gpu, cards, settings, is_private=is_private, replaces=replaces)
+
+            await self._restarts.load(process, load, may_fall_back=replaces is None)
+        return has_volume or not volumes.is_needed(self._key)
 
     async def _give_up_volume(self, runner: Runner) -> None:
         if (process := self._processes.find(runner)) is not None:

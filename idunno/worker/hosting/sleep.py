@@ -2,7 +2,7 @@
 
 Rule 1: Sleep is an optional stop. It begins only after the gateway has confirmed that the process
         has no request, and has stopped sending it any.
-Rule 2: A process stays if its files would be lost, or if that cannot be ruled out.
+Rule 2: A process stays if no volume can take its data yet, or if that cannot be ruled out.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ SAMPLE_S: Final = 0.5
 WANTED_CORES_MIN: Final = 0.6
 """On a busy machine, a process that computes mostly waits for a core."""
 COMPUTES: Final = "it computes, although it has no requests"
-HAS_FILES: Final = "it has written data outside a volume, which sleep would lose; `idunno models {}` names the files"
+HAS_FILES: Final = "it has written data that no volume can take yet: see `idunno status`"
 HAS_RECORDS: Final = "it holds results of checks, which its node cannot take over"
 
 
@@ -120,9 +120,9 @@ class SleepWatch:
         try:
             for process in processes:
                 if await process.runner.unsaved_files():
-                    return HAS_FILES.format(host.key[0])
+                    return HAS_FILES
         except IdunnoError as error:
-            return f"it may have data outside a volume: {error}"
+            return f"it may have data that no volume has: {error}"
         return "" if self._may_end(host.key) else HAS_RECORDS
 
     async def _stop_if_idle(self, host: ModelHost, process: Process, since_s: float) -> None:

@@ -142,7 +142,7 @@ class ProcessStarter:
     ) -> None:
         """Spawn the process, and load the model. It gets the threads of the one that it `replaces`.
         If this raises, the caller retires it, or calls this again."""
-        if self._version.is_single or settings.volumes:
+        if self._version.is_single or settings.has_volume:
             self._threads.drop_choice()
         is_heir = replaces is not None and (replaces.is_main or self._version.is_single)
         is_main = is_heir or self._processes.count == 1
@@ -177,7 +177,7 @@ class ProcessStarter:
             # Synthetic rows may have killed the process; real ones might not.
             return await attempt(check_batching=False, is_writable=self._is_writable)
         except ModelFailed as error:
-            if not self._may_fall_back or spec.settings.volumes or not process.is_alive:
+            if not self._may_fall_back or spec.settings.has_volume or not process.is_alive:
                 raise
             try:
                 loaded = await attempt(check_batching=True, is_writable=False)
@@ -196,7 +196,7 @@ class ProcessStarter:
         request = replace(
             request, is_checked=self._assignment.awaits_example, is_of_first_release=self._is_of_first_release
         )
-        is_writable = is_writable or bool(settings.volumes and not spec.image)  # for the links
+        is_writable = is_writable or (settings.has_volume and not spec.image)  # for its links and kept files
         role = ProcessRole(*self._key, is_private, is_writable, settings)
         if spec.fetched is not None:
             role = dataclasses.replace(role, fetched=spec.fetched)
@@ -204,7 +204,7 @@ class ProcessStarter:
         return await process.runner.load(_with_settings(request, settings, self._key[0]), role, timeout_s=LOAD_S)
 
     async def _spawn(self, spec: ProcessSpec) -> Runner:
-        if spec.settings.volumes:
+        if spec.settings.has_volume:
             return await self._restarts.volumes.start(self._key, spec, self._runners.take)
         is_first = self._processes.count == 1 and spec.gpu is None  # further ones have fewer threads than the spare
         return await self._runners.take(spec, self.spare if is_first else None)

@@ -32,13 +32,14 @@ class VolumeAccess:
         """Returns when there is no obstacle. Only a task that ends with its host may wait. Raises
         ModelFailed for a new version that would wait in vain."""
 
-    def turn(self, key: Key, end: EndProcess, *, may_wait: bool) -> AbstractAsyncContextManager[None]:
+    def turn(self, key: Key, end: EndProcess, *, may_wait: bool) -> AbstractAsyncContextManager[bool]:
         """The context for each load, after the process of any other version has ended. `end` will
-        do that for this one. Raises VolumeBusy unless it `may_wait`."""
-        return nullcontext()
+        do that for this one. It yields whether the load has the volume. Raises VolumeBusy unless it
+        `may_wait`."""
+        return nullcontext(enter_result=False)
 
     async def start(self, key: Key, spec: ProcessSpec, spawn: Spawn) -> Runner:
-        """Start a process whose settings have paths, in its turn. Raises IdunnoError."""
+        """Start a process that has the volume, in its turn. Raises IdunnoError."""
         return await spawn(spec)
 
     def leave(self, key: Key) -> None:

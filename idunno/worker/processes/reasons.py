@@ -27,6 +27,7 @@ SETTINGS: Final = Reason("ordered", "settings", "its settings have changed")
 RESTART: Final = Reason("ordered", "restart", "a user has restarted it")
 ONE_PROCESS: Final = Reason("ordered", "settings", "its settings now allow only one process")
 VOLUME: Final = Reason("ordered", "volume", "its volume was needed for another version, a move or a restore")
+KEPT_FILES: Final = Reason("ordered", "volume", "it lacks the files that another process has written")
 CARDS: Final = Reason("ordered", "gpus", "its GPUs are no longer reserved for it")
 CHECK_DONE: Final = Reason("ordered", "check", "it was started only to check the version")
 

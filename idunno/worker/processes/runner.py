@@ -141,8 +141,12 @@ class Runner(Protocol):
         ...
 
     async def unsaved_files(self) -> list[str]:
-        """Some of the data files that it has changed outside a volume, which its end would lose.
-        Raises Unavailable if they cannot be inspected: it may have some then."""
+        """Some of the data files that should be kept, but that no volume can take yet. Raises
+        IdunnoError if they cannot be inspected: it may have some then."""
+        ...
+
+    def on_measured(self, other_bytes: int) -> None:
+        """As `Sandbox.on_measured`."""
         ...
 
     async def cpu_times(self) -> dict[int, CpuTimes]:

@@ -61,7 +61,11 @@ class SharedFiles:
 
     def _share_with_fetched(self, folder: str, fetched: Fetched) -> str:
         """As `_share_copy`, with a view of the fetched files in the copy and in the home."""
-        from idunno.worker.storage.fetched_view import add_view, move_into  # it would slow the node's start
+        from idunno.worker.storage.fetched_view import (  # they would slow the start
+            add_view,
+            link_into_temporary,
+            move_into,
+        )
 
         home, read_only = Path(next(self._folders)), Path(next(self._folders))
         if not make_copy(Path(folder), home / WORKING_FOLDER):
@@ -69,6 +73,7 @@ class SharedFiles:
                 "a writable copy of the model's folder has no room: free disk space, or send smaller ONNX files"
             )
         add_view(fetched.folders, home, read_only)
+        link_into_temporary(home)
         self._sandbox.copied_bytes = folders.stored_bytes(str(home))
         move_into(home, Path(self._sandbox.own))
         return f"{self._sandbox.own}/{WORKING_FOLDER}"

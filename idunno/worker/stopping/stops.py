@@ -102,7 +102,7 @@ class ProcessStop:
     def timeout_s(self) -> float:
         if not self.model:
             return EXIT_S
-        return stop_timeout_s(self.setting_s, has_volume=self._sandbox.volume is not None, grace_s=self._grace_s)
+        return stop_timeout_s(self.setting_s, has_volume=self._sandbox.has_volume, grace_s=self._grace_s)
 
     @property
     def is_clean(self) -> bool:
@@ -166,7 +166,7 @@ class ProcessStop:
                 "its requests or background tasks did not finish in time, and were cancelled before its shutdown; "
                 "stop it when they are done"
             )
-        has_volume = self._sandbox.volume is not None
+        has_volume = self._sandbox.has_volume
         if self._sandbox.kill_reason or status == -signal.SIGKILL or (has_volume and not self.is_clean):
             reason = self._sandbox.kill_reason or f"{ending(status)}; see `idunno logs --model {self.model}`"
             pid, now_s = self._sandbox.transport.get_pid(), asyncio.get_running_loop().time()

@@ -17,9 +17,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from idunno.ipc.control import WORKING_FOLDER
 from idunno.models.fetched.unpacking import make_links, prepare_path
 from idunno.sandbox.host import folders
 from idunno.sandbox.host.limits import DISK_RESERVE
+from idunno.sandbox.volumes.layout import TEMPORARY
 from idunno.worker.storage.external_data import external_data
 
 # What the folder of an unpacked archive has.
@@ -54,6 +56,15 @@ def add_view(unpacked: Sequence[str], home: Path, read_only: Path) -> None:
             folders.link(str(source), str(read_only / name))
             (home / name).symlink_to(read_only / name)
     make_links(links, home.joinpath)
+
+
+def link_into_temporary(home: Path) -> None:
+    """A fetch has its home as TMPDIR, so a library may look for its download there."""
+    names = {path.name for path in home.iterdir()} - {TEMPORARY, WORKING_FOLDER}
+    (home / TEMPORARY).mkdir(exist_ok=True)
+    for name in names:
+        if not os.path.lexists(home / TEMPORARY / name):
+            (home / TEMPORARY / name).symlink_to(f"../{name}")
 
 
 def move_into(home: Path, own: Path) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
@@ -37,6 +38,9 @@ log = logging.getLogger("idunno.worker")
 COPY_S: Final = 180.0
 FIRST_COPY_S: Final = 30.0
 """After the volume is opened, and after a copy has failed once."""
+NEW_FILE_S: Final = 5.0
+NEW_FILE_FACTOR: Final = 20
+"""A new kept file is copied this long after the last copy, or after this multiple of its time."""
 CHECK_S: Final = 5.0
 EXIT_CHECK_S: Final = 0.25
 ROLLOUT_COPY_S: Final = 300.0
@@ -49,18 +53,20 @@ class HeldVolume:
 
     def __init__(self, holding: Holding) -> None:
         self.holding = holding
-        self.writer = Writer(holding, self._on_size)
-        self._copies = Copies(holding, self.writer)
-        self._replacements = Replacements(holding, self._copies)
         self.changed = asyncio.Event()
         """Set it when the record may have changed."""
+        self.writer = Writer(holding, self._on_size, self.changed.set)
+        self._copies = Copies(holding, self.writer)
+        self._replacements = Replacements(holding, self._copies)
         self.is_missing = self._is_open = False
         self._error = ""
         last = holding.record.replacement
         self._claimant = last.version if last and self.is_rollout(last.version) else 0  # as in rule 1
         self._copied_starts = -1  # the processes of which all writes are in a copy
-        self._stop_needs_copy = asyncio.Event()
+        self._needs_copy = asyncio.Event()
         self._starts_at_stop = -1  # so that each stop sets that event once
+        self._now_s = asyncio.get_running_loop().time
+        self._copied_files, self._early_copy_s = 0, 0.0  # more kept files than that need a copy, from then on
         self._tasks = Tasks()
         self._tasks.begin(self._follow_record(), f"volume {holding.model}")
         self._tasks.begin(self._copy_for_ever(), f"copies of volume {holding.model}")
@@ -173,9 +179,13 @@ class HeldVolume:
             self.writer.kill_for(MISSING)
             await holding.propose(ReportVolume(*holding.epoch))
             self.is_missing = False
+        await self.writer.take_over()
+        await self.writer.take_back()
         if not self._is_open:
             await folder.set_cluster(cluster)
             self._is_open, self._error = True, ""
+            if holding.record.keeps and not holding.record.copies:
+                self._needs_copy.set()
         self.writer.quota.is_disk_low = await on_disk(lambda: shutil.disk_usage(folder.path).free) < DISK_RESERVE
 
     async def _replace_files(self) -> None:
@@ -197,6 +207,8 @@ class HeldVolume:
         return self.writer.quota.size > self.holding.limit
 
     def _on_size(self) -> None:
+        if self.writer.lent_files > self._copied_files and self._now_s() >= self._early_copy_s:
+            self._needs_copy.set()
         if self.holding.is_current and self._is_full() != self.holding.record.is_full:
             self.changed.set()
 
@@ -220,12 +232,12 @@ class HeldVolume:
     def _note_stop(self) -> None:
         if self._is_stopped() and self._starts_at_stop != self.writer.starts:
             self._starts_at_stop = self.writer.starts
-            self._stop_needs_copy.set()
+            self._needs_copy.set()
 
     async def _until_copy_is_due(self, pause_s: float) -> None:
         """The last writes of a stopped app are copied at its exit: the node may be off next."""
-        if await is_set_within(self._stop_needs_copy, pause_s):
-            self._stop_needs_copy.clear()
+        if await is_set_within(self._needs_copy, pause_s):
+            self._needs_copy.clear()
             while self._is_stopped() and (self.writer.running or self.writer.is_loading):  # noqa: ASYNC110
                 await asyncio.sleep(EXIT_CHECK_S)
 
@@ -236,9 +248,11 @@ class HeldVolume:
             if not self._is_open or (self._copied_starts == self.writer.starts and not self._error):
                 continue
             ended, had_error = self.writer.starts - bool(self.writer.running), bool(self._error)
+            began_s, self._copied_files, self._early_copy_s = self._now_s(), self.writer.lent_files, math.inf
             try:
                 await self._copy(self.writer.paused)
                 pause_s, self._copied_starts = COPY_S, ended
+                self._early_copy_s = self._now_s() + max(NEW_FILE_S, NEW_FILE_FACTOR * (self._now_s() - began_s))
             except IdunnoError:  # it is reported
                 pause_s = COPY_S if had_error else FIRST_COPY_S
 

@@ -21,6 +21,7 @@ from idunno.worker.storage.stored_files import on_disk
 from idunno.worker.volumes.folders import Epoch, VolumeFolder, epochs_in
 from idunno.worker.volumes.held import HeldVolume
 from idunno.worker.volumes.holding import HolderNode, Holding, lease_clock_s
+from idunno.worker.volumes.loans import Loans
 
 log = logging.getLogger("idunno.worker")
 
@@ -110,6 +111,8 @@ class Holder:
             await folder.remove()
             log.info("folder of a volume removed", extra={"path": str(folder.path)})
         elif not is_released and epoch not in self._kept:
+            async with folder.locked():
+                await Loans(folder, self._node.sets).end()
             self._kept.add(epoch)
             log.warning("unused folder of a volume kept: it may have newer files", extra={"path": str(folder.path)})
 

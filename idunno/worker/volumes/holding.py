@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -14,7 +14,9 @@ from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.schema.volumes import VolumeCommand, VolumeRecord
 from idunno.sdfs.client.file_client import FileClient
 from idunno.wire.calls import Actor, Role
-from idunno.worker.core.process_spec import ProcessSpec
+from idunno.worker.core.model_memory import Key
+from idunno.worker.discarded.sets import DiscardedSets
+from idunno.worker.hosting.volume_access import EndProcess
 from idunno.worker.volumes.folders import Epoch, VolumeFolder
 
 PROPOSE_S: Final = 30.0
@@ -29,7 +31,8 @@ class HolderNode:
     files: FileClient
     folder: Path  # of all its volumes
     now_ms: Callable[[], int]  # state machine time
-    files_to_take: Callable[[str, int, ProcessSpec], Awaitable[str]]  # as DiscardedSets.for_volume
+    sets: DiscardedSets
+    ends: Mapping[Key, EndProcess]  # how each version ends its process
 
 
 def lease_clock_s() -> float:
@@ -67,6 +70,11 @@ class Holding:
     @property
     def limit(self) -> int:
         return self.machine.configs.of(self.model).volume_limit
+
+    @property
+    def keeps(self) -> bool:
+        """Whether its process gets the kept files, beside those of the declared paths."""
+        return not self.machine.configs.of(self.model).ephemeral
 
     async def propose(self, command: VolumeCommand) -> None:
         """Returns when this node has applied it. Raises IdunnoError."""

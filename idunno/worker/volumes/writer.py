@@ -19,11 +19,13 @@ from idunno.sandbox.volumes.pausing import Writers
 from idunno.worker.core.process_spec import ProcessSpec
 from idunno.worker.core.volume_quota import VolumeQuota
 from idunno.worker.hosting.volume_access import EndProcess, Spawn
+from idunno.worker.processes import reasons
 from idunno.worker.processes.runner import Runner
 from idunno.worker.storage.stored_files import on_disk
 from idunno.worker.volumes.helper import Helper, helper_for
 from idunno.worker.volumes.holding import Holding
 from idunno.worker.volumes.kills import Kills
+from idunno.worker.volumes.loans import Loans
 
 log = logging.getLogger("idunno.worker")
 
@@ -34,10 +36,12 @@ NO_LEASE: Final = f"no leader has confirmed within {LEASE_S:g} s that this node 
 
 
 class Writer:
-    """`on_size` is called after each measurement."""
+    """`on_size` is called after each measurement, and `on_exit` after each process."""
 
-    def __init__(self, holding: Holding, on_size: Callable[[], None]) -> None:
-        self._holding, self._on_size = holding, on_size
+    def __init__(self, holding: Holding, on_size: Callable[[], None], on_exit: Callable[[], None]) -> None:
+        self._holding, self._on_size, self._on_exit = holding, on_size, on_exit
+        self._loans = Loans(holding.folder, holding.node.sets)
+        self.lent_files = 0  # at the last measurement
         self.quota = VolumeQuota(holding.model)
         self.kills = Kills(holding.folder)
         self.version = 0  # of the last process
@@ -68,25 +72,55 @@ class Writer:
     async def start(self, version: int, spec: ProcessSpec, spawn: Spawn) -> Runner:
         """Raises IdunnoError."""
         folder, measured = self._holding.folder, asyncio.Event()
-        takeover = self._holding.record.takeover
-        discarded = await self._holding.node.files_to_take(takeover, version, spec) if takeover else ""
+        paths, keeps = spec.settings.volumes, self._holding.keeps
         async with folder.locked() as lock:
             await self._tasks.end()
             await self._note_end()
+            await self._take_back()
             await self.kills.on_start()
             await folder.prepare_start(in_container=bool(spec.image))
-            mount = VolumeMount(str(folder.files), spec.settings.volumes, lock, discarded)
+            name = await self._loans.begin(self._holding.model, version, paths, keeps=keeps)
+            mount = VolumeMount(str(folder.files), paths, lock, name, keeps, self._holding.record.home)
             runner = await spawn(dataclasses.replace(spec, volume=mount))
-        self.quota.on_start(is_other_version=version != self.version)
-        self._runner, self._in_container, self.version = runner, bool(spec.image), version
-        self.starts += 1
-        self._tasks.begin(self._guard(runner, measured), f"guard of volume {self._holding.model}")
+        self._begin_guard(runner, version, measured, in_container=bool(spec.image))
         try:
             await is_set_within(measured, FIRST_SIZE_S)
         except BaseException:
             await runner.close()
             raise
         return runner
+
+    async def take_over(self) -> None:
+        """Claim the files that the record names. A process that has them is the writer from now on.
+        Raises IdunnoError."""
+        holding = self._holding
+        paths = holding.machine.configs.of(holding.model).volumes
+        process = await self._loans.take_over(holding.record.takeover, paths, keeps=holding.keeps)
+        if process is not None and process.runner is not None:
+            record = process.record
+            self._end = holding.node.ends.get((record.model, record.version), _retire)
+            process.runner.on_measured(0)
+            self._begin_guard(process.runner, record.version, asyncio.Event(), in_container=record.in_container)
+            await self.kills.on_start()
+
+    async def take_back(self) -> None:
+        """End the loan of a process that has exited, unless whoever has the turn does. Raises
+        IdunnoError."""
+        if await self._loans.is_open() and self.running is None and not self._turn.locked():
+            async with self._turn, self._holding.folder.locked():
+                await self._take_back()
+
+    async def _take_back(self) -> None:
+        """The second round is for a takeover that has waited for the last loan."""
+        for _ in range(2):
+            await self._end_process()
+            await self._loans.end()
+
+    def _begin_guard(self, runner: Runner, version: int, measured: asyncio.Event, *, in_container: bool) -> None:
+        self.quota.on_start(is_other_version=version != self.version)
+        self._runner, self._in_container, self.version = runner, in_container, version
+        self.starts += 1
+        self._tasks.begin(self._guard(runner, measured), f"guard of volume {self._holding.model}")
 
     async def mapped_inodes(self) -> list[int]:
         if (runner := self.running) is None:
@@ -97,6 +131,7 @@ class Writer:
     async def paused(self) -> AsyncIterator[str]:
         """No file changes in this context. It yields their consistency. Raises IdunnoError."""
         async with self._turn:
+            await self.take_over()
             if (runner := self.running) and runner.is_stopping:  # a pause would use up the time for its save
                 await runner.close()
             async with self._stopped(runner) if (runner := self.running) else self._unused() as consistency:
@@ -127,6 +162,7 @@ class Writer:
     async def _unused(self) -> AsyncIterator[str]:
         async with self._holding.folder.locked():
             await self._note_end()
+            await self._take_back()
             yield KILLED if await self.kills.begin_copy() else CLEAN
 
     @asynccontextmanager
@@ -153,6 +189,7 @@ class Writer:
                 writers.resume()
 
     async def _end_process(self) -> None:
+        await self.take_over()
         if (runner := self.running) is not None and self._end is not None:
             await self._end(runner)
 
@@ -163,6 +200,7 @@ class Writer:
                 runner.kill_for(NO_LEASE)
             await asyncio.sleep(CHECK_S)
         await end(watch)
+        self._on_exit()
 
     async def _watch(self, runner: Runner, measured: asyncio.Event) -> None:
         while runner.alive:
@@ -183,7 +221,11 @@ class Writer:
         # A measurement may miss what is written during it, so the next one shows that.
         reason, received_s = "", deque([asyncio.get_running_loop().time()], maxlen=2)
         while not reason:
-            size, free = await helper.receive()
+            sizes, free = await helper.receive()
+            size = None
+            if sizes is not None:
+                size, other_bytes, self.lent_files = sizes
+                runner.on_measured(other_bytes)
             self.quota.is_disk_low = free < DISK_RESERVE
             reason = self.quota.on_measured(size, self._holding.limit)
             measured.set()
@@ -202,3 +244,7 @@ class Writer:
     def _helper_deadline_s(self) -> float:
         """The node acts first, since it can say why."""
         return self._holding.lease_ends_s + 2 * CHECK_S
+
+
+async def _retire(runner: Runner) -> None:
+    await runner.retire(reasons.VOLUME)

@@ -94,6 +94,9 @@ class SimRunner:
     def note(self, line: str) -> None:
         pass
 
+    def on_measured(self, other_bytes: int) -> None:
+        """It has no files."""
+
     async def unsaved_files(self) -> list[str]:
         return []
 

@@ -110,6 +110,9 @@ class Process:
     def cpu_s(self):
         return IDLE_CORES * now_s() + self._computed_s - max(0.0, self.computes_until_s - now_s())
 
+    def on_measured(self, other_bytes: int) -> None:
+        """It has no files."""
+
     async def unsaved_files(self):
         files = self.files
         await asyncio.sleep(0.5)  # a request may come meanwhile

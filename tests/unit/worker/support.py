@@ -132,6 +132,9 @@ class FakeRunner:
         self.pid, self.cpu_s, self.exit_reason = 1000 + world.spawned, 0.0, "signal 9 (killed)"
         self.unsaved: list[str] = []
 
+    def on_measured(self, other_bytes: int) -> None:
+        """It has no files."""
+
     async def unsaved_files(self) -> list[str]:
         return self.unsaved
 

@@ -12,8 +12,7 @@ from idunno.client.connection.base import TRANSFER_S, Base, log
 from idunno.features.discarded.api import DISCARDED, READ_SET, AskSets, BySet, DiscardedReport
 from idunno.features.volumes.api import DiscardedSet
 from idunno.formats.volume_copies import extract
-from idunno.models.hosted.changed_files import listed
-from idunno.models.hosted.volumes import DISCARDED_DAYS
+from idunno.models.hosted.volumes import DISCARDED_DAYS, listed
 
 
 async def sets_of(client: Base, model: str) -> DiscardedReport:

@@ -9,7 +9,7 @@ from idunno.base.errors import IdunnoError
 from idunno.base.text import some_of
 from idunno.client.connection.base import Base, log
 from idunno.features.discarded import api
-from idunno.models.hosted.changed_files import listed
+from idunno.models.hosted.volumes import listed
 
 REPORT_S: Final = 10.0
 

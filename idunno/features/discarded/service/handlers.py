@@ -113,7 +113,7 @@ class DiscardedService:
         )
 
     async def _own_settle(self, call: Call[ByModel]) -> Inventory:
-        await self._sets.settle(call.request.model, SETTLE_S)
+        await self._sets.keeper.keep_now(call.request.model)
         return self._inventory(call.request.model, is_settled=True)
 
     async def _own_inventory(self, call: Call[ByModel]) -> Inventory:

@@ -10,8 +10,7 @@ from idunno.coordinator.api import Attention
 from idunno.coordinator.state_machine.machine_state import MachineState, is_stateful
 from idunno.coordinator.state_machine.schema.records import counts_of
 from idunno.features.discarded.api import UNKEPT_DATA
-from idunno.models.hosted.changed_files import listed
-from idunno.models.hosted.volumes import DISCARDED_DAYS, KEEPS_SINCE
+from idunno.models.hosted.volumes import DISCARDED_DAYS, KEEPS_SINCE, listed
 from idunno.worker.discarded.records import SetRecord, has_deployment, version_of
 from idunno.worker.discarded.sets import DiscardedSets
 

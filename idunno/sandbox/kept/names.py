@@ -1,0 +1,80 @@
+"""The names that a volume gives to the paths of a layer. They are those of declared paths.
+
+`x` is in the working directory, `_home/x` in the home, and `_root/x` elsewhere in a container. A
+file whose name a declared path has, or once had, is stored below `_kept`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import Final, NamedTuple
+
+from idunno.formats.volume_copies import DELETED_FILE, PLACES_FILE
+
+HOME, ROOT, KEPT = "_home", "_root", "_kept"
+WORKING: Final = "_working"
+"""Only below KEPT."""
+RESERVED: Final = frozenset((HOME, ROOT, KEPT, PLACES_FILE, DELETED_FILE))
+"""In a volume's top folder."""
+
+
+class Bases(NamedTuple):
+    """Folders of a layer, relative to its root, which is "". None: it is not known."""
+
+    working: str | None
+    home: str | None
+    in_container: bool = False
+
+    def name_of(self, path: str, places: Collection[str] = ()) -> str:
+        """`places`: the names of the volume's declared paths, also of earlier ones."""
+        tag, rest = next((tag, rest) for tag, base in self._tagged() if (rest := below(path, base)) is not None)
+        name = rest if tag == WORKING else joined(tag, rest)
+        is_taken = tag == WORKING and rest.partition("/")[0] in RESERVED
+        return joined(KEPT, tag, rest) if is_taken or any(below(name, one) is not None for one in places) else name
+
+    def path_of(self, name: str) -> str | None:
+        """None: this layer has no such place."""
+        tag, _, rest = name.removeprefix(f"{KEPT}/").partition("/")
+        if name.partition("/")[0] not in RESERVED:
+            tag, rest = WORKING, name
+        base = dict(self._tagged()).get(tag)
+        return None if base is None else joined(base, rest)
+
+    def path_of_declared(self, spelling: str) -> str | None:
+        """As `path_of`, for a value of `--volume`."""
+        if spelling.startswith("~/"):
+            return self.path_of(joined(HOME, spelling[2:].rstrip("/")))
+        return self.path_of(joined(ROOT, spelling.strip("/")) if spelling.startswith("/") else spelling.rstrip("/"))
+
+    def shown(self, path: str) -> str:
+        """As the app's owner knows it."""
+        tag, rest = next((tag, rest) for tag, base in self._tagged() if (rest := below(path, base)) is not None)
+        return {WORKING: "", HOME: "~/", ROOT: "/"}[tag] + rest
+
+    def roots(self, places: Collection[str]) -> list[tuple[str, str]]:
+        """The paths whose names do not follow from that of their folder, with these names. Each
+        comes before the folders that it lies in."""
+        paths = [base for _, base in self._tagged()] + [self.path_of(place) for place in places]
+        paths += [] if self.working is None else [joined(self.working, name) for name in RESERVED]
+        return [(path, self.name_of(path, places)) for path in sorted({one for one in paths if one is not None})[::-1]]
+
+    def _tagged(self) -> Iterator[tuple[str, str]]:
+        bases = {WORKING: self.working, HOME: self.home, ROOT: "" if self.in_container else None}
+        return ((tag, base) for tag, base in bases.items() if base is not None)
+
+
+def joined(*parts: str) -> str:
+    return "/".join(filter(None, parts))
+
+
+def below(path: str, folder: str) -> str | None:
+    """The path from that folder on; None if it lies outside."""
+    if not folder or path == folder:
+        return path[len(folder) :]
+    return path[len(folder) + 1 :] if path.startswith(f"{folder}/") else None
+
+
+def parents_of(path: str) -> Iterator[str]:
+    """The innermost first, and without the root."""
+    while path := path.rpartition("/")[0]:
+        yield path
