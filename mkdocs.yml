@@ -90,6 +90,7 @@ nav:
           - reference/projects.md
           - reference/packages.md
           - reference/web-apps.md
+          - reference/django.md
           - reference/containers.md
           - reference/compose.md
           - reference/fetch.md

@@ -133,7 +133,8 @@ def run_options(
 def image_settings(enclosure: Enclosure, image: str) -> ImageSettings:
     parts = "--format=[{{json .Config}},{{json .GraphDriver.Data}}]"
     settings, folders = json.loads(enclosure.podman("image", "inspect", parts, "--", image))
-    layers = ":".join((folders or {}).get(name, "") for name in ("UpperDir", "LowerDir"))
+    # Podman 4 puts the wrong store before the last two names.
+    layers = ":".join((folders or {}).get(name, "") for name in ("UpperDir", "LowerDir")).split(":")
     homes = [one.removeprefix("HOME=") for one in settings.get("Env") or () if one.startswith("HOME=")]
     return ImageSettings(
         volumes=list(settings.get("Volumes") or ()),
@@ -143,7 +144,7 @@ def image_settings(enclosure: Enclosure, image: str) -> ImageSettings:
         working_directory=settings.get("WorkingDir") or "/",
         command=[*(settings.get("Entrypoint") or ()), *(settings.get("Cmd") or ())],
         variable_names=[one.partition("=")[0] for one in settings.get("Env") or ()],
-        layers=[one for one in layers.split(":") if one],
+        layers=["/".join([IMAGES, "overlay", *one.split("/")[-2:]]) for one in layers if one],
     )
 
 

@@ -38,6 +38,7 @@ from idunno.sandbox.containers.refusals import Refusals
 from idunno.sandbox.containers.users import new_users
 from idunno.sandbox.kept.layers import Layer
 from idunno.sandbox.metering.meter import Meter
+from idunno.sandbox.migrations.mounts import MountedHooks
 from idunno.sandbox.volumes import replaced_links
 from idunno.sandbox.volumes.layout import VolumeMount
 
@@ -111,6 +112,7 @@ class Supervisor:
         _begin(commands.serve, socket.socket(fileno=self._plan.commands), self._meter.measure_now)
         relayed = [os.fstat(one.fileno()).st_ino for one in inside]
         send(self._link, Started("", relayed, owners_variable(self._variable_names(start))))
+        _begin(self._hooks.report_failure, partial(send, self._link))
         output.join()
         status = creation.exit_status(self._enclosure)
         if self._killed_in_order.is_set():  # the kill stands for the signal that process 1 ignores
@@ -148,7 +150,8 @@ class Supervisor:
         variables = container_defaults(self._variable_names(start), start.threads, os.cpu_count() or 1)
         variables |= start.variables
         options = creation.run_options(enclosure, variables, command, has_ports=has_ports, linked=linked)
-        options.append(f"--shm-size={self._plan.memory_bytes}")
+        self._hooks = MountedHooks(enclosure, self._image.layers)
+        options += [f"--shm-size={self._plan.memory_bytes}", *self._hooks.options]
         if start.shm_bytes > self._plan.memory_bytes:
             refusals_file.warn(self._plan.own, _less_shared_memory(start.shm_bytes, self._plan.memory_bytes))
         if self._plan.volume or self._caches:

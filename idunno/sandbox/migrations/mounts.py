@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import re
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import islice
 from pathlib import Path, PurePosixPath
 from typing import Final
@@ -86,23 +86,27 @@ def _worth_a_look(layer: str, folder: str) -> list[str]:
 
 
 def _is_folder(start: str, path: str) -> bool:
-    steps = [os.path.join(start, one) for one in (path, *PurePosixPath(path).parents[:-1])]
+    steps = [os.path.join(start, one) for one in (PurePosixPath(path), *PurePosixPath(path).parents[:-1])]
     return all(os.path.isdir(one) and not os.path.islink(one) for one in reversed(steps))
 
 
 class MountedHooks:
-    """Those of one container, before its start. Raises OSError."""
+    """Those of one container, not yet created. `layers`: as in ImageSettings. Raises OSError."""
 
-    def __init__(self, enclosure: Enclosure, sites: Iterable[PurePosixPath]) -> None:
-        folder, root_id = enclosure.path(_SOURCE), enclosure.users.root_id
-        write_hooks(folder, _TARGET)
-        for path in (folder, *folder.rglob("*")):
-            os.chown(path, root_id, root_id)
-        self._failures = os.open(folder / FAILURES, os.O_RDWR)
-        files = (f"--volume={_SOURCE}/{PACKAGE}.pth:{site}/{PACKAGE}.pth" for site in sites)
-        self.options = [f"--volume={_SOURCE}:{_TARGET}", *files]
+    def __init__(self, enclosure: Enclosure, layers: Iterable[str]) -> None:
+        self.options: list[str] = []
         """Of `podman create`."""
+        self._failures: int | None = None
+        if sites := sites_with_hooks(map(enclosure.path, layers)):
+            folder, root_id = enclosure.path(_SOURCE), enclosure.users.root_id
+            write_hooks(folder, _TARGET)
+            for path in (folder, *folder.rglob("*")):
+                os.chown(path, root_id, root_id)
+            self._failures = os.open(folder / FAILURES, os.O_RDWR)
+            files = (f"--volume={_SOURCE}/{PACKAGE}.pth:{site}/{PACKAGE}.pth" for site in sites)
+            self.options = [f"--volume={_SOURCE}:{_TARGET}", *files]
 
-    def await_failure(self) -> str:
-        """Why a migration has failed. It may never return."""
-        return os.read(self._failures, REASON_BYTES_MAX).decode(errors="replace")
+    def report_failure(self, report: Callable[[str], None]) -> None:
+        """Wait for a migration to fail, which may be never."""
+        if self._failures is not None:
+            report(os.read(self._failures, REASON_BYTES_MAX).decode(errors="replace"))

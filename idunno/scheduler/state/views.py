@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import cache
 from typing import Final
 
@@ -31,6 +31,7 @@ from idunno.coordinator.state_machine.schema.records import (
     target_of,
     versions_of,
 )
+from idunno.coordinator.state_machine.schema.volumes import VolumeCopy
 from idunno.coordinator.state_machine.state.leaps import time_after
 from idunno.coordinator.state_machine.state.ledger import FINISHED
 from idunno.coordinator.state_machine.state.registry_state import stopped_reason
@@ -194,12 +195,20 @@ def _model_reason(machine: ClusterStateMachine, record: ModelRecord) -> str:
     details = (failure.partition(": ") for failure in record.failures)
     outage = f"; {outage_in_words(record.outage_ms / 1000)}" if record.outage_ms else ""
     has_run = record.failure_cause is None or record.failure_cause.kind != Why.NO_ROOM_TO_START
-    may_have_written = has_run and record.configured.has_volume
+    may_have_written = has_run and machine.has_volume(record.model)
     if still and may_have_written:
-        outage += f"; if it has damaged the volume, `idunno volume show {record.model}` lists a copy from before"
+        outage += f"; if it has changed the app's files, {_way_back(record, volume.copies if volume else ())}"
     elif may_have_written and record.before == NEVER_SERVED and record.version > 1:
         outage += f"; if an earlier attempt has filled its volume wrongly, run `idunno volume delete {record.model}`"
     return f"no worker could set it up{still}: {_group_by_status((name, error) for name, _, error in details)}{outage}"
+
+
+def _way_back(failed: ModelRecord, copies: Sequence[VolumeCopy]) -> str:
+    """A copy is named only while no later one has other writes than the failed version's."""
+    last = next((one for one in copies if one.version != failed.version), None)
+    if last is None or not last.precedes_rollout:
+        return f"`idunno volume show {failed.model}` lists a copy from before"
+    return f"`idunno volume restore {failed.model} --copy {last.number}` brings back those from before"
 
 
 def _group_by_status(statuses: Iterable[tuple[str, str]]) -> str:

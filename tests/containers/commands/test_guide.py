@@ -46,7 +46,7 @@ def block(section, language):
 
 
 PROJECT = {
-    "Procfile": block(DATABASE, "text"),
+    "Procfile": "web: gunicorn shop.wsgi",
     "requirements.txt": "django\ngunicorn\n",
     "manage.py": f"{SET_UP}from django.core.management import execute_from_command_line\nexecute_from_command_line()\n",
     "train.py": TRAIN + block(TRAINING, "python"),
