@@ -54,6 +54,7 @@ from idunno.features.secrets.service.key_ring import KeyRing
 from idunno.features.stops.service import StopService
 from idunno.features.streams.service.handlers import StreamService
 from idunno.features.volumes.service.arrivals import Arrivals
+from idunno.features.volumes.service.conflicts import VolumeConflicts
 from idunno.features.volumes.service.handlers import VolumeService
 from idunno.features.volumes.service.moves import VolumeMoves
 from idunno.features.volumes.service.replacements import VolumeReplacements
@@ -294,6 +295,7 @@ class Parts:
             SchedulerConfig(scheduler_works=config.scheduler_works),
             ResultConverter(self.coordinator, stored, platform.offload),
             delay_ms=lambda: self.driver.delay_ms,
+            check_conflicts=lambda request, actor, timeout_s: self.conflicts.check_deploy(request, actor, timeout_s),
         )
         self._cores = cores_of(config.cores or platform.cores, config.slots, config.threads)
         devices = tuple(gpu.device for gpu in platform.gpus)
@@ -381,6 +383,7 @@ class Parts:
         )
         replacements = VolumeReplacements(self.context, self.volume_moves, self.agent.host, unconfined)
         VolumeService(self.context, self.volume_moves, replacements)
+        self.conflicts: VolumeConflicts = VolumeConflicts(self.context, self.user_code.volumes)
         ModelSetups(self.context, self.proofs)
         self.requests: DurableRequests | None = None
         self.batches: BatchService | None = None

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.cluster.volumes.conflicts import Conflicts
 from tests.cluster.volumes.drill import Drill
 from tests.cluster.volumes.way_back import WayBack
 
@@ -19,3 +20,7 @@ def test_an_owner_gets_earlier_files_back(cluster, tmp_path, web):
     owner.undo_one_that_the_old_version_cannot_read()
     owner.edit_the_files()
     owner.copy_during_a_request()
+
+
+def test_an_owner_confirms_a_conflict_and_takes_the_shipped_files(cluster, tmp_path, web):
+    Conflicts(cluster, tmp_path / "shop", web).run()

@@ -27,6 +27,7 @@ from idunno.worker.processes.runner import Runner
 if TYPE_CHECKING:
     from idunno.worker.volumes.held import HeldVolume
     from idunno.worker.volumes.holder import Holder
+    from idunno.worker.volumes.holding import Holding
 
 POLL_S: Final = 0.1
 NOT_HELD: Final = "no leader has confirmed that this node holds its volume: see `idunno volume ls`"
@@ -99,6 +100,11 @@ class HeldVolumes(VolumeAccess):
         self._ends.pop(key, None)
         if self._holder is not None and key[0] in self._holder.held:
             self._holder.held[key[0]].leave(key[1])
+
+    def opened(self, model: str) -> Holding | None:
+        """None: this node does not have the volume's files now."""
+        volume = self._find(model)
+        return volume.holding if volume is not None and volume.is_open else None
 
     def _find(self, model: str) -> HeldVolume | None:
         self._begin_if_needed()

@@ -13,7 +13,7 @@ import signal
 import sys
 import threading
 import time
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import cached_property
 from pathlib import Path
 from typing import Final
@@ -24,7 +24,7 @@ from idunno.ipc.parent import die_with
 from idunno.sandbox.child.pidfds import pidfd_open, pidfd_send_signal
 from idunno.sandbox.containers.commands import remove_folder
 from idunno.sandbox.containers.users import new_users
-from idunno.sandbox.kept import baselines, loans, sets, taking, view
+from idunno.sandbox.kept import baselines, loans, resets, sets, taking, view
 from idunno.sandbox.volumes import incoming, owners, packing, parts, places, trees
 from idunno.sandbox.volumes.layout import FILES, MIRROR
 from idunno.sandbox.volumes.mirror import Mirror
@@ -45,6 +45,7 @@ class Jobs:
         self._folder, self._files, self._root_id = folder, folder / FILES, root_id
         self._is_mirrored, self._part_bytes = False, 0
         self._deadline_s = 0.0
+        self._descriptors = ExitStack()  # they last as long as the process
 
     def measure(self) -> int:
         return view.sizes(self._folder).volume_bytes
@@ -95,6 +96,24 @@ class Jobs:
     def filled(self) -> list[str]:
         return places.Places(self._files, warn=lambda text: None).filled()
 
+    def has_changed_home(self) -> bool:
+        return self._changes.has_home()
+
+    def hiding(self, shipped: list[str]) -> list[tuple[str, str]]:
+        """Those that the app does not get, each with the name of what it has instead."""
+        return [(name, own) for name in shipped if (own := self._changes.hiding(name))]
+
+    def kept_digest(self, name: str, size: int) -> str:
+        return self._changes.digest(name, size)
+
+    def plan_reset(self, names: list[str], most: int) -> tuple[list[str], list[str], int]:
+        """Those that are not kept, the first of what a reset takes, and the count of that."""
+        planned = self._changes.with_stores(names)
+        return self._changes.unknown(names), planned[:most], len(planned)
+
+    def reset(self, names: list[str]) -> None:
+        resets.reset(self._folder, names)
+
     def begin_loan(self, process: str, paths: list[str], keeps: bool) -> None:
         loans.begin_loan(self._folder, process, paths, keeps=keeps)
 
@@ -138,6 +157,10 @@ class Jobs:
         threading.Thread(target=self._report_sizes, daemon=True).start()
         for line in sys.stdin.buffer:
             self._deadline_s = json.loads(line)[0]
+
+    @cached_property
+    def _changes(self) -> resets.AppChanges:
+        return resets.AppChanges(self._folder, self._descriptors)
 
     @cached_property
     def _mirror(self) -> Mirror:

@@ -11,9 +11,8 @@ from itertools import groupby
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from idunno.sandbox.kept import deleted
 from idunno.sandbox.kept.layers import opened_root
-from idunno.sandbox.kept.loans import Loan, files_among, kept_in
+from idunno.sandbox.kept.loans import Loan, kept_in
 from idunno.sandbox.kept.moving import handle, opened, opened_path
 from idunno.sandbox.kept.names import joined, parents_of
 from idunno.sandbox.kept.survey import Survey
@@ -109,18 +108,6 @@ def _open(folder: int | None, path: str | None) -> int | None:
         with suppress(FileNotFoundError):
             return os.open((path or "").rpartition("/")[2] or ".", os.O_PATH | os.O_NOFOLLOW, dir_fd=folder)
     return None
-
-
-def kept_names(volume: Path) -> tuple[list[str], list[str]]:
-    """The names of its kept files, and of the shipped ones that its app has deleted."""
-    top, names = volume / FILES, set(files_among(kept_in(volume)))
-    with lent_by(volume) as lent:
-        if lent is not None:
-            lent.list_deletions(top)
-            name_of, places = lent.survey.layer.bases.name_of, recorded_places(top)
-            for path, kept in lent.survey.kept.walk():
-                names.update(name_of(joined(path, name), places) for name in kept.files)
-    return sorted(names), sorted(deleted.read(top) - names)
 
 
 def sizes(volume: Path) -> Sizes:

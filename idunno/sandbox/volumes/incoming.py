@@ -49,6 +49,12 @@ def exchange(folder: Path, request: str) -> None:
     finish_exchange(folder, request)
 
 
+def mark_begun(folder: Path, request: str) -> None:
+    """For a change of the files in their place, which then counts as an exchange that has begun."""
+    _replaced(folder, request).mkdir()
+    trees.sync(folder)
+
+
 def finish_exchange(folder: Path, request: str) -> bool:
     """Returns False if none has begun."""
     if not exists(_replaced(folder, request)):

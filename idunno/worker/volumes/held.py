@@ -71,6 +71,10 @@ class HeldVolume:
         self._tasks.begin(self._follow_record(), f"volume {holding.model}")
         self._tasks.begin(self._copy_for_ever(), f"copies of volume {holding.model}")
 
+    @property
+    def is_open(self) -> bool:
+        return self._is_open
+
     def obstacle(self, version: int) -> str:
         """Why the version may not start a process; "" if it may."""
         if not self.holding.has_lease:

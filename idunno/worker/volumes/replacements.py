@@ -1,6 +1,9 @@
-"""Replaces the files of a held volume with those of a copy or an upload (decision 101)."""
+"""Replaces the files of a held volume with a copy or an upload (decision 101), or resets some."""
 
 from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 
 from idunno.base.errors import IdunnoError
 from idunno.coordinator.state_machine.schema.volumes import EndReplacement, Replacement
@@ -31,7 +34,10 @@ class Replacements:
     async def carry_out(self, replacement: Replacement) -> None:
         # A report of failure may still reach the log, so no second attempt follows one.
         if self._ending is None or self._ending.request != replacement.request:
-            error = "" if await self.recover() else await self._attempt(replacement)
+            if replacement.reset:
+                error = await self._reset(replacement)
+            else:
+                error = "" if await self.recover() else await self._attempt(replacement)
             self._ending = EndReplacement(*self._holding.epoch, replacement.request, error)
         await self._holding.propose(self._ending)
 
@@ -42,6 +48,30 @@ class Replacements:
             async with helper_for(folder) as helper:
                 await helper.call("remove_leftovers")
 
+    @asynccontextmanager
+    async def _at_rest(self) -> AsyncIterator[None]:
+        """As `Copies.before_restore`. The app is not stopped if it could not start again."""
+        await on_disk(lambda: check_stop_and_start(self._holding.folder.path, other_bytes=COPIED_BYTES_MAX))
+        async with self._copies.before_restore():
+            yield
+
+    async def _reset(self, replacement: Replacement) -> str:
+        """Returns why it has failed, or "". The mark of an exchange shows that the copy is made."""
+        folder = self._holding.folder.path
+        try:
+            if not await self.recover():
+                await self.remove_leftovers()
+                async with self._at_rest():
+                    await on_disk(lambda: incoming.mark_begun(folder, replacement.request))
+        except IdunnoError as error:
+            return f"its files are unchanged: {error}"
+        try:
+            async with self._holding.folder.locked(), helper_for(folder) as helper:
+                await helper.call("reset", replacement.reset)
+        except IdunnoError as error:
+            return f"only some of them may be reset, and copy {self._holding.record.newest_copy} has all: {error}"
+        return ""
+
     async def _attempt(self, replacement: Replacement) -> str:
         """Returns why the files stay; "" if they are replaced."""
         folder = self._holding.folder.path
@@ -51,8 +81,7 @@ class Replacements:
             async with helper_for(folder) as helper:
                 await helper.send("unpack_incoming", limit)
                 await self._copies.feed(replacement.files, helper)
-            await on_disk(lambda: check_stop_and_start(folder, other_bytes=COPIED_BYTES_MAX))
-            async with self._copies.before_restore():
+            async with self._at_rest():
                 await on_disk(lambda: incoming.exchange(folder, replacement.request))
         except IdunnoError as error:
             if not await self.recover():
