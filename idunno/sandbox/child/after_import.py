@@ -34,7 +34,8 @@ def after_import(patches: Patches) -> None:
 
 def hidden(wrapper: Callable[..., Any]) -> Callable[..., Any]:
     """Give a function a file name that `warnings` and `logging` skip to find a caller."""
-    wrapper.__code__ = wrapper.__code__.replace(co_filename=_HIDDEN_FILE)
+    if hasattr(wrapper.__code__, "replace"):  # Python 3.7 lacks it
+        wrapper.__code__ = wrapper.__code__.replace(co_filename=_HIDDEN_FILE)
     return wrapper
 
 
