@@ -10,8 +10,6 @@ import posixpath
 import stat
 from typing import Final
 
-_MARK: Final = "{,.*}"
-"""After the path of such a database."""
 _JOURNAL: Final = ".wal"
 _CHROMA: Final = "chroma.sqlite3"
 _HEADER_BYTES: Final = 16
@@ -20,16 +18,7 @@ _SQLITE_HEADER: Final = b"SQLite format 3\0"
 
 def has_companions(path: str) -> bool:
     """Whether the name shows such a database, or its journal."""
-    return path.endswith((_MARK, _JOURNAL, ".duckdb", ".ddb")) or posixpath.basename(path) == _CHROMA
-
-
-def marked(path: str) -> str:
-    """For a database whose name need not show it."""
-    return database_of(path) + _MARK
-
-
-def database_of(path: str) -> str:
-    return path.removesuffix(_MARK).removesuffix(_JOURNAL)
+    return path.endswith((_JOURNAL, ".duckdb", ".ddb")) or posixpath.basename(path) == _CHROMA
 
 
 def is_duckdb(start: bytes) -> bool:
@@ -59,7 +48,7 @@ def _header(path: str) -> bytes:
 
 def folder_advice(path: str) -> str:
     """It has no whole command, since that would keep nothing until the app has changed."""
-    database = database_of(path)
+    database = path.removesuffix(_JOURNAL)
     return (
         f"{database} keeps part of its data in files beside it, which a volume of that file would lose; "
         f"make the app keep it in a folder of its own, such as db/{posixpath.basename(database)}, "

@@ -81,6 +81,11 @@ class Survey:
     def has_data(self) -> bool:
         return bool(self.data or self.deleted)
 
+    @property
+    def kept_deletions(self) -> set[str]:
+        """Those that last. An ephemeral app has them only in the paths that take over its files."""
+        return {path for path in self.deleted if self.keeps or not self._whole.isdisjoint(parents_of(path))}
+
     def _folder(self, folder: int, path: str, *, is_whole: bool) -> Kept:
         entries = entries_of(folder)
         lent = self._lent.get(path, set()) - self._declared.get(path, set())

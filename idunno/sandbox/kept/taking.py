@@ -64,8 +64,8 @@ def rejoin(folder: Path) -> None:
 
 
 def add_deletions(survey: Survey, top: Path) -> None:
-    if survey.deleted and survey.keeps:
-        deleted.write(top, deleted.read(top).union(map(survey.layer.bases.name_of, survey.deleted)))
+    if paths := survey.kept_deletions:
+        deleted.write(top, deleted.read(top).union(map(survey.layer.bases.name_of, paths)))
 
 
 def resolve_given(survey: Survey, folder: Path, root: Path) -> None:

@@ -131,7 +131,7 @@ def test_sets_are_only_for_those_who_may_have_the_secrets_of_their_version(clust
     app = Forgetful(cluster, tmp_path, name="guarded")
     with log_in(cluster, "alice") as alice, log_in(cluster, "bob") as bob:
         alice.set_secret("TOKEN", "of alice")
-        alice.deploy(app.name, app.project, web="app:app", secrets=["TOKEN"], max_workers=2)
+        alice.deploy(app.name, app.project, web="app:app", secrets=["TOKEN"], workers=2)
         app.add(1)
         alice.set_secret("TOKEN", "another")
         with pytest.raises(PermissionDenied):

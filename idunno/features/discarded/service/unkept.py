@@ -29,20 +29,26 @@ def _matters(machine: MachineState, record: SetRecord) -> bool:
     return record.is_only_copy and has_deployment(machine, record) and not machine.configs.of(record.model).ephemeral
 
 
+def _is_stateless(machine: MachineState, record: SetRecord) -> bool:
+    version = version_of(machine, record)
+    return record.is_stateless or not (
+        version and is_stateful(version.runtime, version.replication, counts_of(version))
+    )
+
+
 def refusal_of(machine: MachineState, record: SetRecord) -> str:
     """Why the data of a process is not kept yet; "" if it is not meant to be."""
-    version = version_of(machine, record)
-    if version is None or not is_stateful(version.runtime, version.replication, counts_of(version)):
-        return ""
-    return record.why_not_taken
+    return "" if _is_stateless(machine, record) else record.why_not_taken
 
 
 def problems(machine: MachineState, sets: DiscardedSets, node: str, now_ms: int) -> Iterator[Attention]:
     """Those of this node. Only the first entry for a name is listed, so processes come before the
     sets that they keep leaving."""
     for process in sets.processes.values():
-        if process.is_serving and is_unkept(machine, process.record):
-            yield _of_process(machine, process.record, node)
+        record = process.record
+        is_decided = record.why_not_taken or _is_stateless(machine, record)  # else its volume is about to come
+        if process.is_serving and is_decided and is_unkept(machine, record):
+            yield _of_process(machine, record, node)
     for record in sorted(sets.records.values(), key=lambda one: one.loaded_ns):
         if record.is_saved or _is_minor_stored_set(machine, record):
             continue
