@@ -13,7 +13,6 @@ from typing import Final
 from idunno.base.errors import DiskFailed, NotReady
 from idunno.base.tasks import Tasks, abandon, end, in_thread, is_set_within
 from idunno.models.hosted.volumes import BUSY, CLEAN, KILLED, LEASE_S
-from idunno.sandbox.host.limits import DISK_RESERVE
 from idunno.sandbox.volumes.layout import VolumeMount
 from idunno.sandbox.volumes.pausing import Writers
 from idunno.worker.core.process_spec import ProcessSpec
@@ -222,12 +221,11 @@ class Writer:
         reason, received_s = "", deque([asyncio.get_running_loop().time()], maxlen=2)
         while not reason:
             sizes, free = await helper.receive()
-            size = None
+            size, other_bytes = None, 0
             if sizes is not None:
                 size, other_bytes, self.lent_files = sizes
                 runner.on_measured(other_bytes)
-            self.quota.is_disk_low = free < DISK_RESERVE
-            reason = self.quota.on_measured(size, self._holding.limit)
+            reason = self.quota.on_measured(size, self._holding.limit, free, other_bytes)
             measured.set()
             self._on_size()
             if reason and runner.commands and await runner.commands.give_way(reason, received_s[0]):

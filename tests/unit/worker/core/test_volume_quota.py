@@ -1,4 +1,7 @@
-from idunno.worker.core.volume_quota import DISK_MARGIN_BYTES, STRIKES_MAX, VolumeQuota
+from idunno.sandbox.host.limits import DISK_QUOTA_MIN
+from idunno.worker.core.volume_quota import STRIKES_MAX, VolumeQuota
+
+MB, LIMIT, SHORT = 10**6, 10**10, 500 * 10**6
 
 
 def test_an_app_above_the_limit_starts_again_and_may_delete_files():
@@ -23,7 +26,22 @@ def test_an_app_that_keeps_growing_waits_for_a_higher_limit():
 
 def test_a_nearly_full_disk_ends_only_an_app_that_fills_it():
     quota = VolumeQuota("m")
-    quota.on_measured(1, 10**10)
-    quota.is_disk_low = True
-    assert not quota.on_measured(10**9, 10**10)
-    assert "nearly full" in quota.on_measured(10**9 + DISK_MARGIN_BYTES + 1, 10**10)
+    quota.on_measured(1, LIMIT)
+    assert not any(quota.on_measured(size, LIMIT, SHORT) for size in (10**9, 0, 10**9))
+    assert "nearly full" in quota.on_measured(10**9 + DISK_QUOTA_MIN + 1, LIMIT, SHORT)
+    quota.excuse_growth()
+    assert not quota.on_measured(10**9 + DISK_QUOTA_MIN + 1, LIMIT, SHORT)
+
+
+def test_a_shipped_file_that_becomes_a_kept_one_is_no_growth():
+    quota = VolumeQuota("m")
+    assert not quota.on_measured(MB, LIMIT, SHORT, other_bytes=50 * MB)
+    assert not quota.on_measured(51 * MB, LIMIT, SHORT, other_bytes=0)
+    assert quota.on_measured(71 * MB, LIMIT, SHORT, other_bytes=0)
+
+
+def test_a_volume_that_cannot_be_measured_is_judged_by_its_disk():
+    quota = VolumeQuota("m")
+    quota.on_measured(MB, LIMIT, SHORT)
+    assert not quota.on_measured(None, LIMIT, SHORT - MB)
+    assert quota.on_measured(None, LIMIT, SHORT - 20 * MB)
