@@ -252,7 +252,7 @@ class DiscardedSets:
         return record.awaits_volume or (volume is not None and volume.takeover == record.name and not is_claimed)
 
     async def _drop(self, record: SetRecord, why: str) -> None:
-        self.records[record.name] = record = replace(record, is_gone=True, not_kept=why)
+        self.records[record.name] = record = replace(record, is_gone=True, gone_ms=self._wall_ms(), not_kept=why)
         await self._store(record)  # so that a half removed set never passes for a whole one
         await self._folder(record.name).remove_files()
         await self._store(record)  # a full disk has had no room for it
