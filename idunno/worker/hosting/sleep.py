@@ -3,6 +3,7 @@
 Rule 1: Sleep is an optional stop. It begins only after the gateway has confirmed that the process
         has no request, and has stopped sending it any.
 Rule 2: A process stays if no volume can take its data yet, or if that cannot be ruled out.
+Rule 3: It also stays while the disk could not take the process of its wake.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from idunno.base.errors import IdunnoError
+from idunno.base.errors import DiskFailed, IdunnoError
 from idunno.base.tasks import Tasks
 from idunno.scheduler.core.common.messages import Sleeper
 from idunno.worker.core.held_model import Key
@@ -117,6 +118,10 @@ class SleepWatch:
             awake.is_being_tried = False
 
     async def _find_obstacle(self, host: ModelHost, processes: list[Process]) -> str:
+        try:
+            await host.loads.check_stop_and_start()
+        except DiskFailed as error:
+            return f"it could not wake, because {error}"
         try:
             for process in processes:
                 if await process.runner.unsaved_files():
