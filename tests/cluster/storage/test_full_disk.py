@@ -1,5 +1,5 @@
 # Real processes on real, small, full disks: puts go elsewhere, then are refused with numbers; what
-# is deleted frees them again.
+# is deleted frees them again. An app keeps its process and its files.
 from __future__ import annotations
 
 import os
@@ -7,12 +7,13 @@ import random
 import shutil
 import subprocess
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
 
 from tests.cluster.harness import Cluster, CommandFailed, until
+from tests.cluster.volumes.forgetful import Forgetful, serving_cluster
 
 pytestmark = pytest.mark.cluster
 
@@ -55,17 +56,22 @@ def held(cluster: Cluster) -> str:
     return "\n".join(lines)
 
 
-@pytest.fixture
-def cluster() -> Iterator[Cluster]:
+def leave_free(directory: Path, free_mb: int) -> None:
+    size = shutil.disk_usage(directory).used + free_mb * 10**6
+    subprocess.run(["mount", "-o", f"remount,size={size}", str(directory)], check=True)
+
+
+@contextmanager
+def on_small_disks(made: Cluster, room_mb: dict[str, int]) -> Iterator[Cluster]:
     if os.geteuid() != 0 or shutil.which("mount") is None:
         pytest.skip("only root can mount a small file system")
     with ExitStack() as cleanup:
-        made = cleanup.push(Cluster(5))
+        cleanup.push(made)
         made.configure()  # makes the directories
         mounted: list[Path] = []
         try:
-            for name, room_mb in ROOM_MB.items():
-                mount(made.directory / name, FLOOR_MB + room_mb)
+            for name, its_mb in room_mb.items():
+                mount(made.directory / name, FLOOR_MB + its_mb)
                 mounted.append(made.directory / name)
             made.up()
             yield made
@@ -73,7 +79,31 @@ def cluster() -> Iterator[Cluster]:
             for name in made.names():
                 made.kill(name, missing_ok=True)
             for directory in mounted:
-                subprocess.run(["umount", str(directory)], check=True)
+                subprocess.run(["umount", "--lazy", str(directory)], check=True)
+
+
+@pytest.fixture
+def cluster() -> Iterator[Cluster]:
+    with on_small_disks(Cluster(5), ROOM_MB) as made:
+        yield made
+
+
+def test_an_app_serves_on_a_full_disk_and_loses_nothing(tmp_path: Path) -> None:
+    with on_small_disks(serving_cluster(1), {"n1": 1_000}) as cluster:
+        app, disk = Forgetful(cluster, tmp_path), cluster.directory / "n1"
+        app.deploy()
+        leave_free(disk, 900)
+        notes, process = app.add(), app.process()
+        leave_free(disk, 30)
+        with pytest.raises(CommandFailed, match="30 MB free"):
+            cluster.command("restart", app.name)
+        assert app.process() == process
+
+        leave_free(disk, 0)
+        app.kill_node()
+        leave_free(disk, 900)
+        cluster.command("restart", app.name)
+        app.assert_has(notes)
 
 
 def test_full_disks_are_passed_over_then_said_and_what_is_deleted_frees_them(cluster: Cluster, tmp_path: Path) -> None:
