@@ -77,7 +77,7 @@ KINDS: Final = {
     "notification": ("targets of notifications fail", "idunno notify ls"),
 }
 """The kinds in the order of the list, each with the title and command of an entry for many."""
-_OF_DATA: Final = ("volume-down", "volume-copy")
+_OF_DATA: Final = ("volume-down", "volume-copy", "unkept-data")
 """The kinds that also count for a stopped model, since its files are at risk."""
 
 
