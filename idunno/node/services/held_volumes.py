@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from idunno.worker.volumes.holding import Holding
 
 POLL_S: Final = 0.1
+OPENING_S: Final = 10.0
 NOT_HELD: Final = "no leader has confirmed that this node holds its volume: see `idunno volume ls`"
 
 
@@ -64,7 +65,7 @@ class HeldVolumes(VolumeAccess):
 
     def obstacle(self, key: Key) -> str:
         if not self.is_needed(key):
-            return ""
+            return self._discarded.keeper.obstacle(key[0])
         volume = self._find(key[0])
         return NOT_HELD if volume is None else volume.obstacle(key[1])
 
@@ -79,7 +80,10 @@ class HeldVolumes(VolumeAccess):
         self._ends[key] = end
         if not self.is_needed(key):
             await self._discarded.keeper.before_start(key[0])
-            may_wait |= self.is_needed(key)  # it is being opened for the files of the last process
+            if (obstacle := self.obstacle(key)) and not (may_wait or self.is_needed(key)):
+                raise VolumeBusy(obstacle)
+            may_wait = True  # the volume may be being opened for the files of the last process
+            await self.wait(key)
         async with AsyncExitStack() as stack:
             has_volume = False
             while self.is_needed(key):
@@ -92,6 +96,9 @@ class HeldVolumes(VolumeAccess):
                         raise
                 await self.wait(key)
             yield has_volume
+
+    async def catch_up(self, key: Key) -> None:
+        await self._discarded.keeper.before_takeover(*key)
 
     async def start(self, key: Key, spec: ProcessSpec, spawn: Spawn) -> Runner:
         return await self._get(key[0]).start(key[1], spec, spawn)
@@ -115,6 +122,18 @@ class HeldVolumes(VolumeAccess):
             raise VolumeBusy(NOT_HELD)
         return volume
 
+    async def _after_opening(self, model: str) -> HeldVolume:
+        """A command may follow the first kept file at once. Raises VolumeBusy."""
+        with suppress(TimeoutError):  # the caller says why it is not open
+            async with asyncio.timeout(OPENING_S):
+                while self._is_being_opened(model):  # noqa: ASYNC110
+                    await asyncio.sleep(POLL_S)
+        return self._get(model)
+
+    def _is_being_opened(self, model: str) -> bool:
+        volume = self._find(model)
+        return self._node.machine.holder_of(model) == self._node.id and (volume is None or volume.is_being_opened)
+
     def _begin_if_needed(self, *, has_folders: bool = False) -> None:
         node = self._node
         if self._holder is None and self._is_running and (has_folders or node.machine.volumes.held_by(node.id)):
@@ -132,11 +151,11 @@ class HeldVolumes(VolumeAccess):
             self._holder.on_change(effect.model)
 
     async def _copy(self, call: Call[ByModel]) -> Empty:
-        await self._get(call.request.model).copy_now()
+        await (await self._after_opening(call.request.model)).copy_now()
         return Empty()
 
     async def _layout(self, call: Call[ByModel]) -> Layout:
-        return Layout(*await self._get(call.request.model).places())
+        return Layout(*await (await self._after_opening(call.request.model)).places())
 
     async def _path_base(self, call: Call[ByModel]) -> PathBase:
         volume = self._find(call.request.model)

@@ -113,6 +113,10 @@ class SetFolder:
     async def store(self, record: SetRecord) -> None:
         await on_disk(lambda: trees.write_atomically(self.path / RECORD, msgspec.json.encode(record).decode()))
 
+    async def rename(self, path: Path) -> None:
+        await on_disk(lambda: path.parent.mkdir(0o700, exist_ok=True))
+        await on_disk(lambda: self.path.rename(path))
+
     async def packed(self) -> AsyncGenerator[bytes]:
         """Its files, as a copy of a volume."""
         async with _helper_for(self.path) as helper:

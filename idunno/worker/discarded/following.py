@@ -47,7 +47,7 @@ class Follower(WriteFollower):
         launch = await on_disk(lambda: _launch_in(request.folder))
         record = self._new_record(version, sandbox, launch)
         path = Path(sandbox.folder.path if sandbox.container is None else sandbox.container.folder)
-        process = AppProcess(record, SetFolder(path), runner, sandbox, mask)
+        process = AppProcess(record, SetFolder(path), runner, sandbox, mask, is_web=request.runtime == WEB)
         working = None if record.in_container else str(Path(WORKING_FOLDER, launch.directory))
         await on_disk(partial(sandbox.folder.use, partial(process.folder.before_load, working)))
         writes = _Writes(self._sets, process, is_model_py=request.runtime == MODEL_PY)

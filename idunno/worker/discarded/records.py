@@ -18,6 +18,7 @@ SETS_MAX: Final = 10
 """Of one deployment on one node."""
 GONE_MAX: Final = 5
 """As many of its records stay without their files, for as long again, to say what has happened."""
+RECENT_MS: Final = 3_600_000
 _OTHER, _NEWEST, _LARGEST, _FIRST = range(4)
 """The order in which a deployment's sets go. In a crash loop, the first has the earlier rows."""
 
@@ -48,7 +49,8 @@ class SetRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     is_saved: bool = False  # an owner has downloaded it
     home: str = ""  # the name of its folder in the sandbox
     is_stateless: bool = False  # it is an engine, or a model.py that asks for several processes
-    awaits_volume: bool = False  # it has ended with data, and no volume has come since
+    scratch: list[str] = []  # the patterns of files that its requests remove again, unless they are cut off
+    awaits_volume: bool | None = None  # it has ended with data, and no volume has come since; None: undecided
     lent_by: str = ""  # the folder of the volume whose loan it has
 
     @property
@@ -59,6 +61,12 @@ class SetRecord(msgspec.Struct, frozen=True, omit_defaults=True):
 
 def new_name(model: str, version: int) -> str:
     return f"{model}.{version}.{os.urandom(6).hex()}"
+
+
+def with_files_of(record: SetRecord, found: SetRecord) -> SetRecord:
+    """`found` is an older state of the record, with the result of a survey."""
+    fields = ("files", "size", "data_bytes", "has_data", "has_database")
+    return msgspec.structs.replace(record, **{name: getattr(found, name) for name in fields})
 
 
 def guardian_of(version: ModelRecord) -> str:
@@ -75,6 +83,23 @@ def has_deployment(machine: MachineState, record: SetRecord) -> bool:
     """Whether the deployment that has written it still exists."""
     is_later_version = 0 < machine.registry.first_version(record.model) <= record.version
     return version_of(machine, record) is not None or (is_later_version and record.cluster == machine.roster.cluster)
+
+
+def first_among(records: Sequence[SetRecord], now_ms: int) -> SetRecord:
+    """Whose data a new volume should have: of those that ran lately, the one that has run longest.
+    The others began without its files, as in a rolling upgrade."""
+
+    def end_ms(record: SetRecord) -> int:
+        return record.ended_ms or now_ms
+
+    recent = [one for one in records if end_ms(one) >= max(map(end_ms, records)) - RECENT_MS]
+    return max(recent, key=lambda one: (end_ms(one) - one.loaded_ns // 1_000_000, one.name))
+
+
+def last_stored(records: Sequence[SetRecord]) -> set[str]:
+    """The names of the sets that release 0.8.0 has made of the last process of each model."""
+    last = (sets[-1] for sets in _by_model(records) if not (sets[-1].is_gone or sets[-1].offered_to))
+    return {one.name for one in last if one.has_data is None and one.awaits_volume is None}
 
 
 class Room(NamedTuple):

@@ -112,11 +112,15 @@ class ProcessLoads:
 
     async def _load_into(self, process: Process, *, is_private: bool, replaces: Process | None) -> None:
         cards = await self._claim_cards(process)
-        is_extra = replaces is None and bool(self._processes.serving)
+        volumes, is_extra = self._restarts.volumes, replaces is None and bool(self._processes.serving)
         while True:
-            if is_extra and self._restarts.volumes.is_needed(self._key):
+            if is_extra and volumes.is_needed(self._key):
                 raise NotReady(f"model {self._key[0]} has a volume by now, and so only one process")
             if await self._load_in_turn(process, cards, is_private=is_private, replaces=replaces):
+                break
+            if not is_extra:
+                await volumes.catch_up(self._key)
+            if not volumes.is_needed(self._key):  # else another process has written the first kept file meanwhile
                 break
             process.revision = None  # so that its end releases nothing
             await process.runner.close()
@@ -126,7 +130,7 @@ class ProcessLoads:
     async def _load_in_turn(
         self, process: Process, cards: Cards, *, is_private: bool, replaces: Process | None
     ) -> bool:
-        """Returns False if another process has written the first kept file meanwhile."""
+        """Returns whether the process has the volume."""
         volumes = self._restarts.volumes
         turn = volumes.turn(self._key, self._give_up_volume, may_wait=not self._version.is_serving)
         async with turn as has_volume, self._loader.gpu_for_load(self._key) as gpu:
@@ -136,7 +140,7 @@ class ProcessLoads:
                 await self._starter.load(process, gpu, cards, settings, is_private=is_private, replaces=replaces)
 
             await self._restarts.load(process, load, may_fall_back=replaces is None)
-        return has_volume or not volumes.is_needed(self._key)
+        return has_volume
 
     async def _give_up_volume(self, runner: Runner) -> None:
         if (process := self._processes.find(runner)) is not None:

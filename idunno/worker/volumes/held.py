@@ -75,6 +75,10 @@ class HeldVolume:
     def is_open(self) -> bool:
         return self._is_open
 
+    @property
+    def is_being_opened(self) -> bool:
+        return not (self._is_open or self.is_missing or self._error)
+
     def obstacle(self, version: int) -> str:
         """Why the version may not start a process; "" if it may."""
         if not self.holding.has_lease:

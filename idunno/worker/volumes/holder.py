@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from idunno.base.errors import IdunnoError
@@ -87,11 +89,10 @@ class Holder:
     async def _sweep_for_ever(self) -> None:
         while True:
             self._must_sweep.clear()
-            try:
+            with _logged():
                 for epoch in await on_disk(lambda: epochs_in(self._node.folder)):
-                    await self.sweep(epoch)
-            except IdunnoError as error:
-                log.warning("folder of a volume not removed", extra={"error": str(error)})
+                    with _logged():  # so that one folder cannot keep the others
+                        await self.sweep(epoch)
             await is_set_within(self._must_sweep, SWEEP_S)
 
     async def sweep(self, epoch: Epoch) -> None:
@@ -119,6 +120,14 @@ class Holder:
     def _is_in_use(self, epoch: Epoch) -> bool:
         is_open = any(volume.holding.epoch == epoch for volume in self.held.values())
         return is_open or Holding(self._node, epoch).is_current
+
+
+@contextmanager
+def _logged() -> Iterator[None]:
+    try:
+        yield
+    except IdunnoError as error:
+        log.warning("folder of a volume not removed", extra={"error": str(error)})
 
 
 def _has_arrived(folder: Epoch, record: VolumeRecord | None) -> bool:

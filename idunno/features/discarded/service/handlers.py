@@ -30,6 +30,7 @@ class DiscardedService:
 
     def __init__(self, node: NodeContext, sets: DiscardedSets) -> None:
         self._node, self._machine, self._sets = node, node.machine, sets
+        sets.keeper.offers.everywhere = self._records_everywhere
         node.server.register(api.DISCARDED, self._list)
         node.server.register(api.READ_SET, self._read)
         node.server.register(api.NODE_APPS, self._apps)
@@ -96,6 +97,10 @@ class DiscardedService:
         if not owns(machine, call.actor, model):
             raise PermissionDenied(f"only the owners of {model} and admins may see its discarded files: ask one")
         return await Survey.of(self._node, model)
+
+    async def _records_everywhere(self, model: str) -> list[SetRecord]:
+        survey = await Survey.of(self._node, model)
+        return [one for _, one in (*survey.running, *survey.ending, *survey.sets)]
 
     def _info(self, node: NodeId, record: SetRecord, actor: Actor) -> DiscardedSet:
         is_readable = may_read(self._machine, actor, record)

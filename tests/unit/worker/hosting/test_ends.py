@@ -1,14 +1,10 @@
 """What a worker tells of the processes that it has stopped."""
 
-from unittest.mock import Mock
-
 import pytest
 from msgspec.structs import replace
 
 from idunno.base.errors import NotReady
 from idunno.features.model_logs.core.levels import stated_level
-from idunno.worker.core.process_spec import PLAIN_PROCESS
-from idunno.worker.discarded.sets import AppProcess, DiscardedSets
 from idunno.worker.hosting.restarts import SettingsSource
 from idunno.worker.processes import reasons
 from tests.support.worker import until
@@ -68,22 +64,3 @@ async def test_the_log_and_the_record_give_the_same_reason_for_a_withdrawal(tmp_
         (line,) = processes.notes
         assert reasons.STOPPED.text in line
         assert stated_level(line) == "info"
-
-
-@pytest.mark.real_time
-async def test_a_process_whose_files_a_volume_takes_over_has_not_crashed(tmp_path):
-    async with full_world(tmp_path, Processes(), "a", room_for=1) as w:
-        host = w.agent.host("a", 1)
-        (runner,) = host.processes.runners
-        close, sets = runner.close, DiscardedSets(str(tmp_path), Mock(), Mock(), Mock())
-
-        async def close_and_report_exit():
-            await close()
-            runner.on_exit(False)
-            sets.processes["set"].is_inspected.set()
-
-        runner.close, sets.processes["set"] = close_and_report_exit, AppProcess(Mock(), runner=runner)
-        await sets.for_volume("set", 2, PLAIN_PROCESS)
-        assert not runner.alive
-        assert (w.agent.loader.restarts["a"], host.version.crashes) == (0, 0)
-        assert [one.cause for one in w.agent.process_ends("a")] == [reasons.VOLUME.cause]
