@@ -104,11 +104,13 @@ async def exceeded_limit(
     volume: str = "",
     caches: CachePlan | None = None,
     known_bytes: Callable[[], int | None] = lambda: None,
+    on_stored: Callable[[int], None] = lambda size: None,
 ) -> str:
     """Monitor a process that writes in `folder`. Returns why it must end; "" if it is exiting.
     `own_limit`: its model's, of memory. The node can bear a late check of that one. Of the folder
     `volume`, only open files without a name count here. `caches`: those of its container.
-    `known_bytes`: what counts of `folder`; None: all of it is measured here."""
+    `known_bytes`: what counts of `folder`; None: all of it is measured here. `on_stored` is called
+    with the bytes that it has written."""
     loop = asyncio.get_running_loop()
     ticks, in_files, disk_due_s, is_stale = -1, 0, 0.0, True
     container, share = Usage(), DiskShare()
@@ -131,6 +133,7 @@ async def exceeded_limit(
             except OSError as error:
                 return f"its folder cannot be measured: {error.strerror}"
             stored = max(0, stored + container.stored_bytes - exempt_bytes())
+            on_stored(stored)
             quota = min(limits.disk_bytes, share.allowed_bytes(stored, free))
             if stored > quota:
                 setting = f"{limits.disk_setting} in node.toml" if limits.disk_setting else "a fixed limit"

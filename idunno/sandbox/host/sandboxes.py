@@ -175,6 +175,8 @@ class Sandbox:
         """The limit for which the process was ended, as a sentence."""
         self.copied_bytes = 0
         """What the node has put into `own`. It does not count towards the disk limit."""
+        self.stored_bytes = 0
+        """What does count, as last measured."""
         self._other_bytes: int | None = None
         if volume is not None:
             self.on_measured(0)
@@ -269,7 +271,11 @@ class Sandbox:
             self.volume.files if self.volume else "",
             self.container.caches if self.container else None,
             lambda: None if self.container else self._other_bytes,
+            self._on_stored,
         )
+
+    def _on_stored(self, size: int) -> None:
+        self.stored_bytes = size
 
     async def kill_commands_for(self, limit: str) -> bool:
         """Make room by ending the commands in its container. Returns whether that has ended any."""

@@ -108,6 +108,10 @@ class ChildRunner:
         return allocated_bytes(self.pid) + usage.memory_bytes - usage.command_bytes
 
     @property
+    def stored_bytes(self) -> int:
+        return self._sandbox.stored_bytes
+
+    @property
     def command_bytes(self) -> int:
         return self._sandbox.container_usage().command_bytes
 

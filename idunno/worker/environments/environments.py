@@ -28,7 +28,7 @@ from idunno.models.kinds import kind, upstream
 from idunno.models.requirements.python_choice import ANY_PYTHON, PythonChoice
 from idunno.models.requirements.stored import StoredRequirements
 from idunno.sandbox.host.environment import OWN_INTERPRETER
-from idunno.sandbox.host.limits import CACHE_MARGIN
+from idunno.sandbox.host.limits import CACHE_MARGIN, DISK_QUOTA_MIN, DISK_RESERVE
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.scheduler.state.unconfined import is_trusted, refusal
@@ -99,11 +99,14 @@ class Environments(ModelCode):
     async def check_start(self) -> None:
         await on_disk(partial(start_room.check_start, self._sandboxes.directory))
 
-    async def check_stop_and_start(self, copied: str, *, has_caches: bool) -> None:
+    async def check_stop_and_start(self, copied: str, written_bytes: int, *, has_caches: bool) -> None:
         directory, limits = self._sandboxes.directory, self._sandboxes.limits
         # With less, a start empties the caches, and their download is then stopped.
         for_caches = (limits.store_floor_bytes + CACHE_MARGIN) // 2 if has_caches else 0
-        await on_disk(partial(start_room.check_stop_and_start, directory, Path(copied) if copied else None, for_caches))
+        # With less, such a load is stopped. The old process leaves the room for its bytes.
+        for_load = DISK_RESERVE if written_bytes > DISK_QUOTA_MIN else 0
+        folder = Path(copied) if copied else None
+        await on_disk(partial(start_room.check_stop_and_start, directory, folder, max(for_caches, for_load)))
 
     def progress(self, model: str, version: int) -> str:
         """The current step, followed by a line for each notice."""

@@ -58,7 +58,8 @@ class ProcessLoads:
         may_write = assignment.is_writable or self._restarts.volumes.is_needed(self._key)
         has_copy = may_write and kind(assignment.runtime).runs_code and not assignment.needs.container
         copied = self._local_path(files.folder) if has_copy else ""
-        await self._code.check_stop_and_start(copied, has_caches=settings.caches is not None)
+        written_bytes = self._loader.stored_bytes(self._key[0])
+        await self._code.check_stop_and_start(copied, written_bytes, has_caches=settings.caches is not None)
 
     async def load(self, process: Process, *, is_private: bool = False, replaces: Process | None = None) -> None:
         """Load the model into a process whose memory is reserved. If this raises, that is gone."""

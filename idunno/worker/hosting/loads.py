@@ -179,6 +179,11 @@ class ModelLoader:
             sizes[key[0]] += sum(one.memory_bytes + one.command_bytes for one in self._versions[key].processes.runners)
         return {model: ModelUsage(sizes[model], self.restarts[model]) for model in (*sizes, *self.restarts)}
 
+    def stored_bytes(self, model: str) -> int:
+        """The most that a process of the model has written, as in Runner."""
+        versions = (self._versions[key] for key in self.memory.resident if key[0] == model)
+        return max((one.stored_bytes for version in versions for one in version.processes.runners), default=0)
+
     def unregister(self, version: HeldVersion) -> None:
         """The worker does not hold the model any more, and its processes have ended."""
         if self._versions.get(key := version.key) is version:

@@ -69,9 +69,9 @@ class ModelCode:
     async def check_start(self) -> None:
         """Raises DiskFailed unless the disk can take a new process."""
 
-    async def check_stop_and_start(self, copied: str, *, has_caches: bool) -> None:
+    async def check_stop_and_start(self, copied: str, written_bytes: int, *, has_caches: bool) -> None:
         """As `check_start`, before a process is stopped for the new one. `copied`: the folder of
-        which that gets a copy, or ""."""
+        which that gets a copy, or "". `written_bytes`: what its load may write again."""
 
     def progress(self, model: str, version: int) -> str:
         """What is being done for the packages of the model; "": nothing."""

@@ -105,6 +105,11 @@ class Runner(Protocol):
         ...
 
     @property
+    def stored_bytes(self) -> int:
+        """What it has written to the disk, beside the files of its volume."""
+        ...
+
+    @property
     def command_bytes(self) -> int:
         """What its commands have allocated. Users see the sum of both."""
         ...

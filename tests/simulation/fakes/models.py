@@ -82,7 +82,7 @@ class SimRunner:
     def alive(self) -> bool:
         return self._alive
 
-    memory_bytes = command_bytes = 0
+    memory_bytes = command_bytes = stored_bytes = 0
     cores_used = 0.0
     last_request_s = 0.0
     cpu_s = 0.0

@@ -29,7 +29,7 @@ class Process:
     """A Runner. Its `state` is spare, loading, standby, serving, stopping or gone. `watcher` has
     the trace and the apps, and judges each load and stop."""
 
-    task_threads, cores_used, command_bytes = 0, 1.0, 0
+    task_threads, cores_used, command_bytes, stored_bytes = 0, 1.0, 0, 0
 
     def __init__(self, pid, watcher):
         self.pid, self._watcher = pid, watcher

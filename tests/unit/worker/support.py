@@ -121,7 +121,7 @@ class Scheduler:
 class FakeRunner:
     """A process whose tasks end when the test says so."""
 
-    command_bytes = 0
+    command_bytes = stored_bytes = 0
 
     def __init__(self, world: Processes) -> None:
         self.world, self.alive, self.is_closed = world, True, False

@@ -25,7 +25,7 @@ MB = 10**6
 def disk(monkeypatch):
     disk = SimpleNamespace(is_full=False, revision=1)
 
-    async def check(self, copied, *, has_caches):
+    async def check(self, copied, written_bytes, *, has_caches):
         if disk.is_full:
             raise NoRoomToStart("no room")
 
