@@ -97,7 +97,8 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
             lacks.append(Finding(Kind.MISSING_FILE, "", _missing_model(folder, path, modules), subject=path))
     if links := links_out(folder.root, files):
         notes.append(f"symbolic links point outside {folder.root}, and their targets are uploaded: {some_of(links)}")
-    if not options.route and (routes := json_routes(folder, modules)):
+    # An app that has served may have kept files, and `--route` would then be refused.
+    if not (options.route or options.previous.kind) and (routes := json_routes(folder, modules)):
         notes.append(f"if POST {routes[0]} has no side effects, add `--route {routes[0]}` for retries and batch jobs")
     files = sorted(sent.values(), key=lambda file: (file.name != app.file, not weights.OF_AN_APP.fullmatch(file.name)))
     files += sending.placeholders(folder, sent, code)

@@ -234,7 +234,11 @@ def test_files_are_counted_after_the_choice(monkeypatch: pytest.MonkeyPatch) -> 
 def test_what_the_app_will_lack_is_said() -> None:
     found = find({"app.py": APP + "open('m.pkl')", "fit.py": "dump(m, 'm.pkl')"})
     assert "run fit.py" in found.warnings[0]
-    assert "--route /predict" in " ".join(found.notes)
+
+
+@pytest.mark.parametrize(("previous", "is_offered"), [(Previous(), True), (Previous("web"), False)])
+def test_a_route_is_offered_only_before_the_app_can_have_kept_files(previous: Previous, is_offered: bool) -> None:
+    assert ("--route /predict" in " ".join(find({"app.py": APP}, previous=previous).notes)) == is_offered
 
 
 @pytest.mark.parametrize("code", ["joblib.load('m/a.pkl')", "joblib.load(settings.MODEL)", r"open('M\\a.pkl')"])
