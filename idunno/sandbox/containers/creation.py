@@ -21,6 +21,7 @@ from idunno.sandbox.containers.enclosure import CACHES, HOME, IMAGES, VOLUME, En
 from idunno.sandbox.containers.image_files import ImageFiles
 from idunno.sandbox.containers.layer_links import link_layers
 from idunno.sandbox.containers.users import Users
+from idunno.sandbox.kept.layers import Layer
 from idunno.sandbox.volumes.layout import VolumeMount
 
 NAME: Final = "idunno-own-container"
@@ -71,7 +72,11 @@ class ImageSettings(NamedTuple):
     working_directory: str = "/"
     command: Sequence[str] = ()
     variable_names: Sequence[str] = ()
-    layers: Sequence[str] = ()  # their folders in the enclosure
+    layers: Sequence[str] = ()  # their folders in the enclosure, the topmost first
+
+    def files(self, enclosure: Enclosure) -> ImageFiles:
+        """It needs no mount, which would cost each start two runs of Podman."""
+        return ImageFiles(*map(enclosure.path, self.layers or [_EMPTY]))
 
 
 class OciContainer(NamedTuple):
@@ -148,28 +153,38 @@ def image_settings(enclosure: Enclosure, image: str) -> ImageSettings:
     )
 
 
-def why_no_init(enclosure: Enclosure, image: str, variable_names: Sequence[str]) -> str:
+def layer_of(enclosure: Enclosure, image: ImageSettings, variables: Mapping[str, str], images: str) -> Layer:
+    """The description of a container's layer. `images`: the node's store. Raises OSError."""
+    files, root_id = image.files(enclosure), enclosure.users.root_id
+    owner, listed_home = files.account(image.user)
+
+    def in_layer(path: str) -> str:
+        return str(files.resolved(path)).lstrip("/")
+
+    return Layer(
+        working=in_layer(image.working_directory),
+        home=in_layer(variables.get("HOME") or image.home or listed_home or image.working_directory),
+        in_container=True,
+        lower=[os.path.realpath(images + folder.removeprefix(IMAGES)) for folder in image.layers],
+        volumes=list(map(in_layer, image.volumes)),
+        user=(root_id + owner.user, root_id + owner.group),
+    )
+
+
+def why_no_init(files: ImageFiles, variable_names: Sequence[str]) -> str:
     """Why INIT cannot start the image's command; "" if it can. Raises OSError."""
     for name in variable_names:
         if not (name.isascii() and name.isidentifier()):
             return f"{INIT[0]} would drop the variable {name[:80]}"
-    container = enclosure.podman("create", *NEVER_STARTED, "--", image).strip()
-    files = ImageFiles(enclosure.path(enclosure.podman("mount", container).strip()))
     return "" if files.find(INIT[0]).is_file() else f"the image has no {INIT[0]}"
 
 
 def create(enclosure: Enclosure, options: Sequence[str], image: str, scratch: str) -> Path:
-    """Create the container, and return Podman's folder for its layer. Raises OSError."""
+    """Create the container, and return the root of its layer. Raises OSError."""
     before = set(Path(scratch).glob("*/diff"))
     enclosure.podman("create", *options, "--", image)
     (root,) = set(Path(scratch).glob("*/diff")) - before
-    return root.parent
-
-
-def lower_layers(layer: Path, images: str) -> list[str]:
-    """The folders of the image's layers, the topmost first. `layer`: as from `create`."""
-    names = (layer / "lower").read_text().split(":") if (layer / "lower").exists() else []
-    return [os.path.realpath(f"{images}/overlay/{name}") for name in names]
+    return root
 
 
 def make_folders(enclosure: Enclosure, folders: Sequence[str]) -> None:

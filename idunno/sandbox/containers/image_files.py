@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator
 from pathlib import Path, PurePosixPath
 from typing import Final
 
-from idunno.sandbox.kept.layers import Layer
+from idunno.sandbox.kept.layers import is_opaque
+from idunno.sandbox.kept.moving import opened_path
 from idunno.sandbox.volumes.owners import Owner
 
 LINKS_MAX: Final = 40
@@ -16,10 +17,11 @@ TABLE_BYTES_MAX: Final = 1024 * 1024
 
 
 class ImageFiles:
-    """The files of a container, below `root`. Methods raise OSError."""
+    """The files of a container, below its mounted root or in its `layers`, the topmost first. Of
+    a folder that several layers have, `find` gives the topmost part. Methods raise OSError."""
 
-    def __init__(self, root: Path) -> None:
-        self._root = root
+    def __init__(self, *layers: Path) -> None:
+        self._layers = layers
 
     def resolved(self, path: str | PurePosixPath) -> PurePosixPath:
         """Without links, which the kernel would resolve from our root. It need not exist."""
@@ -49,17 +51,6 @@ class ImageFiles:
             raise OSError(f"its USER {user_and_group[:80]} is not in its /etc/passwd or /etc/group")
         return Owner(int(user_id), int(group_id)), home
 
-    def layer(self, working: str, home: str, user: str, volumes: Sequence[str], root_id: int) -> Layer:
-        """The arguments are those of the container. `home`: its $HOME, or ""."""
-        owner, listed_home = self.account(user)
-
-        def in_layer(path: str) -> str:
-            return str(self.resolved(path)).lstrip("/")
-
-        ids = root_id + owner.user, root_id + owner.group
-        home = in_layer(home or listed_home or working)
-        return Layer(in_layer(working), home, in_container=True, volumes=list(map(in_layer, volumes)), user=ids)
-
     def _row(self, table: str, name_or_id: str, columns: int) -> list[str]:
         if not (path := self.find(table)).is_file():
             return []
@@ -68,4 +59,20 @@ class ImageFiles:
         return next((row for row in rows if len(row) >= columns and name_or_id in (row[0], row[2])), [])
 
     def _below(self, path: PurePosixPath) -> Path:
-        return self._root / path.relative_to("/")
+        """The folders above `path` must be no links."""
+        entries, folders = self._layers, self._layers
+        for name in path.parts[1:]:
+            entries = tuple(folder / name for folder in folders if os.path.lexists(folder / name))
+            folders = tuple(_merged(entries))
+        return entries[0] if entries else self._layers[0] / path.relative_to("/")
+
+
+def _merged(entries: Iterable[Path]) -> Iterator[Path]:
+    """Of the entries that layers have at one path, the folders whose files show."""
+    for entry in entries:
+        if entry.is_symlink() or not entry.is_dir():
+            return
+        yield entry
+        with opened_path(entry) as folder:
+            if is_opaque(folder):
+                return

@@ -15,7 +15,6 @@ import sys
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -31,12 +30,10 @@ from idunno.sandbox.child.container_usage import UsageFile
 from idunno.sandbox.containers import creation, stopping
 from idunno.sandbox.containers.enclosure import Enclosure
 from idunno.sandbox.containers.execution import CommandServer
-from idunno.sandbox.containers.image_files import ImageFiles
 from idunno.sandbox.containers.links import Links
 from idunno.sandbox.containers.network import DNS_PORT, Network, link_address
 from idunno.sandbox.containers.refusals import Refusals
 from idunno.sandbox.containers.users import new_users
-from idunno.sandbox.kept.layers import Layer
 from idunno.sandbox.metering.meter import Meter
 from idunno.sandbox.migrations.mounts import MountedHooks
 from idunno.sandbox.volumes import replaced_links
@@ -61,8 +58,6 @@ class Supervisor:
         self._network = Network(enclosure.namespace("net"))
         self._last_output = b""
         self._image = creation.ImageSettings()
-        self._created = Path()  # as from `creation.create`
-        self._layer: Layer | None = None
         self._links: dict[str, replaced_links.WatchedLink] = {}
         self._killed_in_order = threading.Event()
 
@@ -99,12 +94,8 @@ class Supervisor:
             send(self._link, Started(str(error)))
             return
         first, usage = creation.first_process(self._enclosure), UsageFile(self._plan.usage)
-        if self._layer is None:
-            with suppress(FileNotFoundError, ProcessLookupError):  # it has ended already
-                self._record(self._layer_in(ImageFiles(first / "root"), start))
         commands = CommandServer(self._enclosure, first)
-        kinds = (self._layer or Layer("", "", in_container=True)).kinds
-        self._meter = Meter(first, self._plan.scratch, usage, kinds, self._caches, commands.processes)
+        self._meter = Meter(first, self._plan.scratch, usage, self._layer.kinds, self._caches, commands.processes)
         saver = replaced_links.LinkSaver(list(self._links.values()))
         _begin(self._meter.watch_processes, saver.check)
         _begin(self._meter.watch_files)
@@ -145,6 +136,8 @@ class Supervisor:
         """Returns the thread that passes on the container's output."""
         enclosure = self._enclosure
         self._image = self._inspection.result()
+        self._layer = creation.layer_of(enclosure, self._image, start.variables, self._plan.images)
+        self._layer.record(Path(self._plan.scratch).parent)
         command = self._with_init(start) if start.has_init else start.command
         has_ports, linked = bool(self._plan.ports), [host for host, _, _ in self._plan.links]
         variables = container_defaults(self._variable_names(start), start.threads, os.cpu_count() or 1)
@@ -157,7 +150,7 @@ class Supervisor:
         if self._plan.volume or self._caches:
             self._create_with_mounts(options, start)
         else:
-            self._created = creation.create(enclosure, options, self._plan.image, self._plan.scratch)
+            creation.create(enclosure, options, self._plan.image, self._plan.scratch)
             creation.make_folders(enclosure, self._image.volumes)
         readable, writable = os.pipe()
         os.fchmod(writable, 0o622)  # servers open /dev/stdout, as any user
@@ -173,7 +166,7 @@ class Supervisor:
         return [*start.variables, *self._image.variable_names]
 
     def _with_init(self, start: Start) -> Sequence[str]:
-        if why := creation.why_no_init(self._enclosure, self._plan.image, self._variable_names(start)):
+        if why := creation.why_no_init(self._image.files(self._enclosure), self._variable_names(start)):
             refusals_file.warn(self._plan.own, f"`init: true` is not applied, because {why}: start the app with tini")
             return start.command
         return [*creation.INIT, *(start.command or self._image.command)]
@@ -183,32 +176,21 @@ class Supervisor:
 
         enclosure, plan, warn = self._enclosure, self._plan, partial(refusals_file.warn, self._plan.own)
         files, volume, targets = volume_mounts.original_files(enclosure, plan.image), None, []
-        layer = self._layer_in(files, start)
         if plan.volume:
-            volume = volume_mounts.VolumeMounts(enclosure, VolumeMount(*plan.volume), files, layer)
+            volume = volume_mounts.VolumeMounts(enclosure, VolumeMount(*plan.volume), files, self._layer)
             options = [*options, *volume.fill(start.command or self._image.command, warn)]
             targets = list(volume.targets)
         if self._caches is not None:
             sources = volume_mounts.cache_mounts(self._caches, files, self._image.user, targets, warn)
             options = [*options, *(f"--volume={source}:{target}" for target, source in sources.items())]
             targets += sources
-        self._created = creation.create(enclosure, options, plan.image, plan.scratch)
-        self._record(layer)
+        root = creation.create(enclosure, options, plan.image, plan.scratch)
         # Podman would give these to root.
         lacking = [str(target.parent) for target in sorted(targets) if not files.find(target.parent).exists()]
         creation.make_folders(enclosure, [*lacking, *self._image.volumes])
         if volume is not None:
-            volume.lend(self._created / "diff")
+            volume.lend(root)
             self._links = volume.link(warn)
-
-    def _layer_in(self, files: ImageFiles, start: Start) -> Layer:
-        image, root_id = self._image, self._enclosure.users.root_id
-        home = start.variables.get("HOME") or image.home
-        return files.layer(image.working_directory, home, image.user, image.volumes, root_id)
-
-    def _record(self, layer: Layer) -> None:
-        self._layer = layer._replace(lower=creation.lower_layers(self._created, self._plan.images))
-        self._layer.record(Path(self._plan.scratch).parent)
 
     def _copy_output(self, pipe: int) -> None:
         while data := os.read(pipe, CHUNK_BYTES):

@@ -9,6 +9,7 @@ from __future__ import annotations
 import io
 import os
 import re
+import stat
 import tarfile
 from collections.abc import Sequence
 from pathlib import Path, PurePosixPath
@@ -20,9 +21,11 @@ from idunno.sandbox.containers.enclosure import CACHES, VOLUME, Enclosure
 from idunno.sandbox.containers.image_files import ImageFiles
 from idunno.sandbox.kept import deleted, lending
 from idunno.sandbox.kept.layers import Layer
+from idunno.sandbox.kept.moving import handle, opened, opened_path, status_of
+from idunno.sandbox.kept.names import parents_of
 from idunno.sandbox.volumes.layout import WHOLE, VolumeMount
 from idunno.sandbox.volumes.owners import Owner, give_to
-from idunno.sandbox.volumes.places import Places, Warn, code_refusal
+from idunno.sandbox.volumes.places import Places, Warn, code_refusal, recorded_places
 from idunno.sandbox.volumes.replaced_links import WatchedLink, held
 
 NAMES_SHOWN: Final = 5
@@ -113,6 +116,7 @@ class VolumeMounts:
             self._enclosure.podman("unmount", creation.NAME)
         declared = [str(target.relative_to("/")) for target in self.targets]
         lending.lend(self._top, self._bases, declared, root, self._image.find("/"))
+        self._restore_leading_folders(root)
 
     def link(self, warn: Warn) -> dict[str, WatchedLink]:
         """Returns the links by their paths in the container."""
@@ -130,6 +134,24 @@ class VolumeMounts:
             str(target): WatchedLink(held(files.find(target.parent) / target.name), held(place), warn)
             for target, place in self._links.items()
         }
+
+    def _restore_leading_folders(self, root: Path) -> None:
+        """The node has made those that lead to the working directory, the home and declared paths.
+        Each gets its owner and mode from the image, or else goes to the container's user."""
+        places = filter(None, map(self._bases.path_of, recorded_places(self._top)))
+        bases = [one for one in (self._bases.working, self._bases.home) if one]
+        leading = {*bases, *(parent for path in (*bases, *places) for parent in parents_of(path))}
+        with opened_path(root) as layer, opened_path(self._image.find("/")) as image:
+            for path in leading:
+                own, shipped = status_of(layer, path), status_of(image, path)
+                if own is None or not stat.S_ISDIR(own.st_mode):
+                    continue
+                with opened(layer, path) as folder:
+                    if shipped is not None and stat.S_ISDIR(shipped.st_mode):
+                        os.chown(handle(folder), shipped.st_uid, shipped.st_gid)
+                        os.chmod(handle(folder), stat.S_IMODE(shipped.st_mode))
+                    elif own.st_uid < self._root_id:
+                        os.chown(handle(folder), *self._owner)
 
     def _target(self, path: str) -> PurePosixPath:
         return self._image.resolved(self._home / path[2:] if path.startswith("~/") else self._working / path)
