@@ -14,6 +14,7 @@ from typing import BinaryIO, Final
 
 from idunno.base.os_errors import exists
 from idunno.formats.volume_copies import PIECE_BYTES_MAX, PLACES_FILE
+from idunno.sandbox.kept import view
 from idunno.sandbox.volumes import owners, packing, places, trees
 from idunno.sandbox.volumes.layout import FILES
 
@@ -37,7 +38,7 @@ def unpack(source: BinaryIO, folder: Path, root_id: int | None, limit: int, rese
 
     packing.unpack(source, folder / INCOMING, root_id, count)
     if root_id is not None:
-        owners.inherit(folder / INCOMING, folder / FILES, root_id)
+        owners.inherit(folder / INCOMING, view.walk(folder), root_id)
         trees.sync_tree(folder / INCOMING)
     if not os.path.lexists(folder / INCOMING / PLACES_FILE):  # or the next start would count as the first
         places.copy_record(folder / FILES, folder / INCOMING)

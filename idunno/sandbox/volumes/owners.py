@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import os
 import stat
+from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
 from idunno.formats.volume_copies import NO_ID
-from idunno.sandbox.volumes.trees import walk
+from idunno.sandbox.volumes.trees import Found, walk
 
 
 class Owner(NamedTuple):
@@ -38,10 +39,10 @@ def give_to(top: Path, owner: Owner, root_id: int) -> None:
     os.lchown(top, *owner)  # last, so that an interrupted change is repeated
 
 
-def inherit(top: Path, earlier: Path, root_id: int) -> None:
+def inherit(top: Path, earlier: Iterable[Found], root_id: int) -> None:
     """Give uploaded files the owners of the same paths in `earlier`, or else that of their folder.
     An entry point may start its server as another user, which must still write them."""
-    statuses = {found.path: found.status for found in walk(earlier)}
+    statuses = {found.path: found.status for found in earlier}
     for found in walk(top):
         if found.status.st_uid < root_id:
             before = statuses.get(found.path) or (top / found.path).parent.lstat()
