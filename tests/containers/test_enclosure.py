@@ -18,12 +18,10 @@ from pathlib import Path
 import pytest
 
 from idunno.ipc import refusals
-from idunno.ipc.masking import Mask
 from idunno.models.images.archive import read_archive
 from idunno.sandbox.containers.podman import FOLDER, Podman, remove_all
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.sandboxes import Sandboxes
-from idunno.worker.hosting.own_folder import OwnFolder
 from tests.cluster.harness import until
 from tests.containers.engine import program
 from tests.integration.sandbox import servers
@@ -33,6 +31,8 @@ pytestmark = pytest.mark.core
 
 MB = 10**6
 READY = "echo ready; sleep 1000"
+SLEEPS = "sleep 1000 & until read name < /proc/$!/comm && [ $name = sleep ]; do :; done"
+"""A stop knows a loop by the programs that ran before it, so `sleep` must have begun."""
 UNMAPPED_SEGMENTS = """c = ctypes.CDLL(None); c.shmat.restype = ctypes.c_void_p
 for _ in range(25):
     c.shmdt(ctypes.c_void_p(ctypes.memset(c.shmat(c.shmget(0, 10**7, 0o600), None, 0), 1, 10**7)))"""
@@ -258,16 +258,19 @@ async def test_limits_cover_all_its_processes(node, code, limit):
 
 async def test_shared_memory_counts_once_and_cpu_time_of_ended_children_counts(node):
     spin = python("while time.process_time() < 0.3: pass")
-    forks = python(
-        "x = b'x' * 100_000_000; os.fork(); os.fork(); os.system('date | tee /a.log /a.db'); time.sleep(1000)"
-    )
+    forks = python("x = b'x' * 100_000_000; os.fork(); os.fork(); time.sleep(1000)")
     async with node.running(f"{spin}; {forks}", memory_bytes=200 * MB) as box:
         file = box.container.usage
-        await asyncio.to_thread(until, lambda: file.read_changes() and file.read().memory_bytes > 100 * MB, "its use")
+        await asyncio.to_thread(until, lambda: file.read().memory_bytes > 100 * MB, "its use")
         assert file.read().memory_bytes < 150 * MB
         assert file.read().cpu_s >= 0.25
         assert not box.kill_reason
-        assert [change.path for change in file.read_changes()] == ["/a.db"]
+
+
+async def changed_ns(usage):
+    number = usage.ask_for_changes()
+    await asyncio.to_thread(until, lambda: usage.answered() >= number, "the supervisor's look at its files")
+    return usage.changed_ns()
 
 
 async def test_a_write_of_a_resting_container_is_listed_on_request(node):
@@ -278,12 +281,11 @@ async def test_a_write_of_a_resting_container_is_listed_on_request(node):
     )
     async with node.running(python(code)) as box:
         await box.pipes.stderr.readuntil(b"ready")
-        folder = OwnFolder("m", 1, box.own, Mask(), box.container)
-        await folder.count_changes_from_now()
-        assert await folder.changed_now() == []
+        before_ns = await changed_ns(box.container.usage)
+        assert await changed_ns(box.container.usage) == before_ns
         os.kill(max(pid for pid, line in tree_of(box.transport.get_pid()).items() if "/a.db" in line), signal.SIGUSR1)
         await box.pipes.stderr.readuntil(b"written")
-        assert await folder.changed_now() == ["/a.db"]
+        assert await changed_ns(box.container.usage) > before_ns
 
 
 async def test_a_mapped_memory_file_counts_once(node):
@@ -294,7 +296,7 @@ async def test_a_mapped_memory_file_counts_once(node):
     )
     async with node.running(python(code)) as box:
         file = box.container.usage
-        await asyncio.to_thread(until, lambda: file.read().stored_bytes and file.read_changes(), "its files")
+        await asyncio.to_thread(until, file.changed_ns, "its files")
         await asyncio.to_thread(until, lambda: 100 * MB < file.read().memory_bytes < 150 * MB, "its memory")
 
 
@@ -302,7 +304,7 @@ async def test_a_mapped_memory_file_counts_once(node):
     ("script", "status"),
     [
         ("exec " + python("print('ready'); time.sleep(1000)"), 143),
-        ("while :; do sh -c 'trap exit TERM; mkdir /tmp/once 2>&- && echo ready; sleep 1000 & wait'; done", 143),
+        (f"while :; do sh -c 'trap exit TERM; {SLEEPS}; mkdir /tmp/once 2>&- && echo ready; wait'; done", 143),
         ("sh -c 'trap \"exit 5\" TERM; echo ready; sleep 1000 & wait'; exit $?", 5),
         ("trap 'exit 6' TERM; echo ready; sleep 1000 & wait", 6),
         ("exec " + python("from signal import *; pthread_sigmask(SIG_BLOCK, [15]); print('ready'); sigwait([15])"), 0),
