@@ -10,7 +10,7 @@ from idunno.base.memory_files import memory_file
 
 _SUMS: Final = struct.Struct("dqqqqqq")
 _NUMBER: Final = struct.Struct("q")
-_CHANGED_AT, _OTHER_AT, _ASKED_AT, _ANSWERED_AT = (_SUMS.size + number * _NUMBER.size for number in range(4))
+_CHANGED_AT, _LAYER_AT, _OTHER_AT, _ASKED_AT, _ANSWERED_AT = (_SUMS.size + at * _NUMBER.size for at in range(5))
 """The last two number the node's last request for a measurement, and the last answered one."""
 
 
@@ -33,13 +33,18 @@ class UsageFile:
         self.descriptor = memory_file("container usage") if descriptor is None else descriptor
 
     def write(self, usage: Usage) -> None:
+        """Its `stored_bytes` are without those of the layer, which `read` adds."""
         os.pwrite(self.descriptor, _SUMS.pack(*usage), 0)
 
     def read(self) -> Usage:
-        return Usage(*_SUMS.unpack(self._read(_SUMS.size, 0)))
+        usage, other_bytes = Usage(*_SUMS.unpack(self._read(_SUMS.size, 0))), self.other_bytes()
+        layer_bytes = self._number(_LAYER_AT) if other_bytes is None else other_bytes
+        return usage._replace(stored_bytes=usage.stored_bytes + layer_bytes)
 
-    def write_changed_ns(self, time_ns: int) -> None:
-        self._write_number(time_ns, _CHANGED_AT)
+    def write_layer(self, size: int, changed_ns: int) -> None:
+        """What the supervisor has measured."""
+        self._write_number(size, _LAYER_AT)
+        self._write_number(changed_ns, _CHANGED_AT)
 
     def changed_ns(self) -> int:
         """When a file or folder that may have data has last changed."""

@@ -10,6 +10,7 @@ import os
 import signal
 import socket
 import termios
+from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager, suppress
 from typing import Final
@@ -206,6 +207,7 @@ class ContainerCommands:
         self.mask = Mask()  # of its secrets
         self._running: set[Command] = set()
         self._ended_s = 0.0
+        self._measured_s = deque([0.0], maxlen=2)  # by `on_measured`
         self._excused_bytes = self._excused_cache_bytes = 0
         self._may_start = asyncio.Lock()
         self._is_stopping = False
@@ -227,6 +229,15 @@ class ContainerCommands:
             stored_bytes=max(0, usage.stored_bytes - self._excused_bytes),
             cache_excess_bytes=usage.cache_excess_bytes - self._excused_cache_bytes,
         )
+
+    def on_measured(self, other_bytes: int) -> None:
+        """As `Sandbox.on_measured`. A measurement may miss what is written during it, so only the
+        second one after a command surely has that command's files."""
+        before = self._usage.read()
+        self._usage.write_other_bytes(other_bytes)
+        if not self._running and self._ended_s > self._measured_s[0]:
+            self._excuse_growth(before, self._usage.read())
+        self._measured_s.append(asyncio.get_running_loop().time())
 
     async def begin(self, run: Run) -> Command:
         """Raises IdunnoError if it has certainly not started."""

@@ -213,8 +213,8 @@ class Sandbox:
         """Its volume measures its layer, and has its own limit for the kept files. This is the size
         of the others."""
         self._other_bytes = other_bytes
-        if self.container is not None:
-            self.container.usage.write_other_bytes(other_bytes)
+        if self.commands is not None:
+            self.commands.on_measured(other_bytes)
 
     def container_usage(self) -> Usage:
         return Usage() if self.container is None else self.container.usage.read()

@@ -54,7 +54,6 @@ class Meter:
         self._files_pace = FilesPace(self._reader.storage, self._reader.written_bytes)
         self._files_due = threading.Semaphore(0)
         self._asked = 0  # the node's last request for the changes
-        self._other_bytes = file.other_bytes()
         self._stored_bytes = self._memory_file_bytes = 0
         self._shared_bytes = self._mapped_bytes = self._resident_then = 0
         self._shared_due_s = 0.0
@@ -72,9 +71,7 @@ class Meter:
                 is_due = memory_pace.begin_if_due(counters, work, now_s) or not self._last_memory
                 self._report_processes(work.ticks / TICKS_PER_S, counters.threads, is_memory_due=is_due)
             asked_before, self._asked = self._asked, self._file.asked()
-            other_before, self._other_bytes = self._other_bytes, self._file.other_bytes()
-            has_news = (self._asked, self._other_bytes) != (asked_before, other_before)
-            if self._files_pace.begin_if_due(work, now_s) or has_news:
+            if self._files_pace.begin_if_due(work, now_s) or self._asked != asked_before:
                 self._files_due.release()
             on_reading()
             time.sleep(memory_pace.interval_s)
@@ -160,17 +157,17 @@ class Meter:
         unlinked = {key: size for files in self._of_each(_unlinked_files) for key, size in files.items()}
         in_memory = sum(size for (is_memory, _), size in unlinked.items() if is_memory)
         self._memory_file_bytes = in_memory + self._segment_bytes()
-        layer_bytes = self._measure_layer() if self._other_bytes is None else self._other_bytes
-        self._stored_bytes = sum(unlinked.values()) - in_memory + layer_bytes
+        self._stored_bytes = sum(unlinked.values()) - in_memory
+        if self._file.other_bytes() is None:
+            self._measure_layer()
 
-    def _measure_layer(self) -> int:
+    def _measure_layer(self) -> None:
         stored, changed_ns = 0, self._file.changed_ns()
         for path, found in self._written():
             stored += found.st_blocks * 512 + ENTRY_BYTES
             if found.st_ctime_ns > changed_ns and self._kinds.of(path[1:]) is DATA:
                 changed_ns = found.st_ctime_ns
-        self._file.write_changed_ns(changed_ns)
-        return stored
+        self._file.write_layer(stored, changed_ns)
 
     def _written(self) -> Iterator[tuple[str, os.stat_result]]:
         """By their paths in the container. `fwalk` follows no link that replaces a folder."""
