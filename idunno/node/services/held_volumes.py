@@ -97,9 +97,6 @@ class HeldVolumes(VolumeAccess):
                 await self.wait(key)
             yield has_volume
 
-    async def catch_up(self, key: Key) -> None:
-        await self._discarded.keeper.before_takeover(*key)
-
     async def start(self, key: Key, spec: ProcessSpec, spawn: Spawn) -> Runner:
         return await self._get(key[0]).start(key[1], spec, spawn)
 

@@ -105,6 +105,7 @@ class _Writes(Writes):
             await self.register()
         process.has_loaded = True
         self._sets.on_change(process.record.model)
+        await self._sets.keeper.before_serving(process)
 
     async def unsaved(self) -> list[str]:
         return await self._sets.keeper.refused_files(self._process)

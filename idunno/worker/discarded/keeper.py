@@ -104,16 +104,14 @@ class Keeper:
                     await asyncio.sleep(POLL_S)
                 await self._offer_sets(model)
 
-    async def before_takeover(self, model: str, version: int) -> None:
-        """Check the serving processes, if this version's newest is about to replace any."""
-        processes = [one for one in self._of(model) if one.is_serving]
-        own = [one for one in processes if one.record.version == version]
-        newest = max(own, key=lambda one: one.record.loaded_ns, default=None)
+    async def before_serving(self, new: AppProcess) -> None:
+        """Check the processes that it is about to replace. A model's may also work side by side."""
         with suppress(TimeoutError):
             async with asyncio.timeout(NOW_S):
-                for process in processes:
-                    if process is not newest:
-                        await self._check(process, is_urgent=True)
+                for old in self._of(new.record.model):
+                    is_replaced = old is not new and (new.is_web or old.record.version != new.record.version)
+                    if is_replaced and is_wanted(self._machine, old.record):
+                        await self._check(old, is_urgent=True)
 
     def obstacle(self, model: str) -> str:
         """Why no process may start without a volume, by rule 1; "" if one may."""

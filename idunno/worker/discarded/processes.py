@@ -50,7 +50,7 @@ class AppProcess:
     @property
     def changed_ns(self) -> int:
         """When its container's files last changed, as far as is known; 0 in the sandbox."""
-        container = self.sandbox and self.sandbox.container
+        container = None if self.sandbox is None else self.sandbox.container
         return 0 if container is None else container.usage.changed_ns()
 
     async def change(self, **fields: Any) -> None:

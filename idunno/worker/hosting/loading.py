@@ -117,11 +117,8 @@ class ProcessLoads:
         while True:
             if is_extra and volumes.is_needed(self._key):
                 raise NotReady(f"model {self._key[0]} has a volume by now, and so only one process")
-            if await self._load_in_turn(process, cards, is_private=is_private, replaces=replaces):
-                break
-            if not is_extra:
-                await volumes.catch_up(self._key)
-            if not volumes.is_needed(self._key):  # else another process has written the first kept file meanwhile
+            has_volume = await self._load_in_turn(process, cards, is_private=is_private, replaces=replaces)
+            if has_volume or not volumes.is_needed(self._key):  # else another has written the first kept file meanwhile
                 break
             process.revision = None  # so that its end releases nothing
             await process.runner.close()

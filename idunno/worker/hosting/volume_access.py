@@ -38,10 +38,6 @@ class VolumeAccess:
         `may_wait`."""
         return nullcontext(enter_result=False)
 
-    async def catch_up(self, key: Key) -> None:
-        """Call it before a process without the volume takes over from another. `is_needed` then
-        accounts for what that has written so far."""
-
     async def start(self, key: Key, spec: ProcessSpec, spawn: Spawn) -> Runner:
         """Start a process that has the volume, in its turn. Raises IdunnoError."""
         return await spawn(spec)

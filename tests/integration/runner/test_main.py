@@ -32,7 +32,7 @@ from idunno.sandbox.host.sandboxes import Pipes, Sandbox, Sandboxes
 from idunno.worker.child import exchange
 from idunno.worker.child.factory import ChildFactory
 from idunno.worker.child.runner import ChildRunner
-from idunno.worker.hosting.own_folder import OwnFolder
+from idunno.worker.hosting.own_folder import Writes
 from idunno.worker.processes.runner import ProcessRole
 from tests.support.worker import EXAMPLES, add_one, endless, labels, npy, output_under_way, png, until, zipped
 
@@ -508,7 +508,7 @@ async def test_process_survives_a_task_cancelled_between_turns_and_scores_each_r
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("owner", "step", "is_writable"), [(exchange.Exchange, "call", False), (OwnFolder, "count_changes_from_now", True)]
+    ("owner", "step", "is_writable"), [(exchange.Exchange, "call", False), (Writes, "on_loaded", True)]
 )
 def test_a_load_fails_if_a_limit_kills_the_process_after_its_response(tmp_path, monkeypatch, owner, step, is_writable):
     original, limit, runners = getattr(owner, step), "it is above its limit", []

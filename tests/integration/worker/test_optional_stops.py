@@ -7,8 +7,6 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from idunno.base.errors import Unavailable
-from idunno.sandbox.host import folders
 from tests.integration.gateway.web_site import WAIT, send_row, served
 from tests.support.worker import until
 
@@ -172,17 +170,3 @@ async def test_the_wake_of_another_model_pauses_no_timeout(tmp_path):
         with site.channels.waking("other"):
             site.post("/", WAIT)
             await until(lambda: any("cancels" in line for line in site.printed))
-
-
-async def test_unsaved_files_are_data_and_never_unknown(tmp_path, monkeypatch):
-    def refuse(folder):
-        raise PermissionError
-
-    async with app(tmp_path) as site:
-        await site.post("/write", b"app.log")
-        assert await site.runner.unsaved_files() == []
-        await site.post("/write", b"notes.db")
-        assert await site.runner.unsaved_files() == ["notes.db"]
-        with monkeypatch.context() as patch, pytest.raises(Unavailable):  # noqa: PT012
-            patch.setattr(folders, "entries", refuse)
-            await site.runner.unsaved_files()

@@ -61,15 +61,17 @@ class Volumes(VolumeAccess):
     @asynccontextmanager
     async def turn(self, key, end, *, may_wait):
         async with AsyncExitStack() as stack:
+            has_volume = False
             while self.is_needed(key):
                 try:
                     await stack.enter_async_context(self._turn(key, end))
+                    has_volume = True
                     break
                 except VolumeBusy:
                     if not may_wait:
                         raise
                 await self.wait(key)
-            yield
+            yield has_volume
 
     async def start(self, key, spec, spawn):
         self._writers[key[0]] = await spawn(spec)

@@ -43,7 +43,7 @@ async def test_a_folder_goes_only_after_a_deletion_or_a_finished_move(tmp_path, 
         await folder.add_mark(RELEASED)
     machine = SimpleNamespace(volumes=table, roster=SimpleNamespace(cluster=cluster), is_lost=lambda record: False)
     log = SimpleNamespace(machine=machine, read=AsyncMock(side_effect=[NoQuorum("cut off"), machine]))
-    holder = Holder(HolderNode("me", log, None, tmp_path, int, None))
+    holder = Holder(HolderNode("me", log, None, tmp_path, int, None, {}))
     await holder.close()
     with pytest.raises(NoQuorum):
         await holder.sweep(EPOCH)
@@ -88,7 +88,7 @@ async def test_no_process_starts_while_the_log_says_that_the_folder_is_missing(t
         raise NoQuorum("cut off")
 
     holding = Holding(
-        HolderNode("me", SimpleNamespace(machine=machine, propose=propose), None, tmp_path, int, None), EPOCH
+        HolderNode("me", SimpleNamespace(machine=machine, propose=propose), None, tmp_path, int, None, {}), EPOCH
     )
     holding.lease_ends_s = lease_clock_s() + 600
     volume = HeldVolume(holding)
