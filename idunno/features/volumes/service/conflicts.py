@@ -83,7 +83,8 @@ class VolumeConflicts:
         if unknown:
             raise NotFound(
                 f"{model} keeps no file of its own at {some_paths(_paths(unknown))}, so nothing is reset: "
-                f"`idunno volume get {model} FOLDER` shows its files; those in a path of `--volume` need `volume put`"
+                f"`idunno volume get {model} FOLDER` shows its files; name one in the working directory by its "
+                "relative path, and change one in a path of `--volume` with `volume put`"
             )
         return replace(_paths(planned), count=count)
 
