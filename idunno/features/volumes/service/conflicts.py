@@ -61,7 +61,7 @@ class VolumeConflicts:
         try:
             holder = self._node.peers.to(volume.holder)
             return await holder.call(api.HOLDER_CONFLICTS, request, timeout_s=max(1.0, timeout_s - RESPONSE_S))
-        except IdunnoError as error:  # a confirmed deploy may be what mends the app
+        except IdunnoError as error:  # a confirmed deploy may be what fixes the app
             return api.Paths(error=str(error))
 
     # -- on the holder -----------------------------------------------------------------------------
