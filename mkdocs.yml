@@ -95,7 +95,6 @@ nav:
           - reference/compose.md
           - reference/fetch.md
           - reference/volumes.md
-          - reference/discarded-files.md
           - reference/exec.md
           - reference/links.md
           - reference/model-py.md

@@ -87,7 +87,7 @@ class _Changes(TypedDict, total=False):
 @click.option("--public", is_flag=True, help="Ask for no key at its host names. For admins.")
 @click.option("--keep-logs", is_flag=True, help="Keep its log in private files on the workers.")
 @repeated(
-    "--volume", "volumes", metavar="PATH", help="Keep this folder or file of the app through deploys. May be repeated."
+    "--volume", "volumes", metavar="PATH", help="Keep this path whole, also what the load writes. May be repeated."
 )
 @click.option("--ephemeral", is_flag=True, help="Keep nothing that the app writes, except in the paths of --volume.")
 @click.option("--volume-size", type=TEXT, metavar="SIZE", help="The limit of all files that it keeps. Default: 10GB.")

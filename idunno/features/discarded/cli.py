@@ -47,4 +47,4 @@ def get_sets(name: str, folder: Path) -> None:
             click.echo(f"  changed: {render.printable(listed(one.files))}")
 
     result(sets, show)
-    note("to give them to the app again, see `idunno docs discarded-files`")
+    note("to give them to the app again, see `idunno docs volumes`")

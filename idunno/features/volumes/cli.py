@@ -46,12 +46,12 @@ def show(name: str) -> None:
 @click.argument("name", type=MODEL)
 @click.argument("folder", type=LOCAL)
 @click.option("--copy", type=Count(min=1), metavar="N", help="A stored copy. [default: a fresh one]")
-@click.option("--discarded", is_flag=True, help="Instead, what its ended processes have written outside a volume.")
+@click.option("--discarded", is_flag=True, help="Instead, the files of ended processes that no volume has.")
 def get(name: str, folder: Path, copy: int | None, discarded: bool) -> None:
     """Save the files of the volume of NAME in FOLDER, which must be new or empty.
 
     --discarded needs no volume, and saves one subfolder for each process: see
-    `idunno docs discarded-files`.
+    `idunno docs volumes`.
     """
     if discarded and copy:
         raise usage("discarded files are no copy of a volume: give --discarded or --copy")

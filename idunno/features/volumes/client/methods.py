@@ -57,7 +57,7 @@ class Volumes(Base):
     async def discarded(self, model: str) -> list[DiscardedSet]:
         """List the sets of files that the ended processes of an app have written outside a volume.
 
-        The oldest comes first: see `idunno docs discarded-files`. A node that does not respond is
+        The oldest comes first: see `idunno docs volumes`. A node that does not respond is
         logged. Raises NotFound, PermissionDenied.
 
         >>> [one.files for one in await cluster.discarded("notes")]

@@ -83,6 +83,5 @@ export const Actions = part(redraw => {
   return ({ m }) => html`<p class="actions">${m.stopped ? Button('start', 'Start', () => { action = start(); run(m.model) }) : Running(m)}</p>
     <p class="note" role="status">${isRunning ? action.doing : outcome}</p>
     <dialog id="confirm" aria-labelledby="confirm-title">${action?.verb && html`<h2 id="confirm-title">${action.verb} ${m.model}?</h2><p>${action.effect}</p>
-      ${m.runtime === 'web' && html`<p>Files that it has written outside a volume do not reach its next process. <code>idunno models ${m.model}</code> names them, and says how to get them back.</p>`}
       <p class="actions"><button type="button" .onclick=${() => dialog().close()}>Cancel</button><button type="button" class="main" .onclick=${() => run(m.model)}>${action.verb}</button></p>`}</dialog>`
 })
