@@ -1,4 +1,4 @@
-"""The process that does a node's work on a volume's files (worker/volumes/helper.py).
+"""The process that does a node's work on a volume's files (worker/storage/helper.py).
 
 It has the rights over subordinate ids, if a container's files need them. A request is a line of
 JSON with a method of Jobs and its arguments, and a response is a line with the result. An error

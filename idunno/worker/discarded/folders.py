@@ -27,7 +27,7 @@ from idunno.worker.storage.stored_files import on_disk
 
 if TYPE_CHECKING:
     from idunno.sandbox.kept.sets import Summary
-    from idunno.worker.volumes.helper import Helper
+    from idunno.worker.storage.helper import Helper
 
 log = logging.getLogger("idunno.worker")
 
@@ -147,6 +147,6 @@ class SetFolder:
 
 
 def _helper_for(folder: Path) -> AbstractAsyncContextManager[Helper]:
-    from idunno.worker.volumes.helper import helper_for  # it would slow the start of every node
+    from idunno.worker.storage.helper import helper_for  # it would slow the start of every node
 
     return helper_for(folder)

@@ -20,9 +20,9 @@ from idunno.sandbox.kept.names import Bases, below
 from idunno.sandbox.kept.resets import plain
 from idunno.sdfs.client.file_client import FileClient, appending_to
 from idunno.worker.images.versions import read_image
+from idunno.worker.storage.helper import Helper, helper_for
 from idunno.worker.storage.model_files import is_fetched
 from idunno.worker.storage.stored_files import TRANSFER_S
-from idunno.worker.volumes.helper import Helper, helper_for
 from idunno.worker.volumes.holding import Holding
 from idunno.worker.volumes.layers import Archive, Content, Folder, Layer, Reader, relative, visible, whole
 

@@ -20,8 +20,8 @@ from idunno.sandbox.host import folders
 from idunno.sandbox.volumes.layout import MIRROR, RELEASED
 from idunno.sandbox.volumes.parts import Part
 from idunno.sdfs.client.upload import Source
+from idunno.worker.storage.helper import Helper, helper_for
 from idunno.worker.storage.stored_files import TRANSFER_S, on_disk
-from idunno.worker.volumes.helper import Helper, helper_for
 from idunno.worker.volumes.holding import Holding
 from idunno.worker.volumes.writer import Writer
 

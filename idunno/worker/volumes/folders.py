@@ -20,8 +20,8 @@ from idunno.base.os_errors import exists, is_dir
 from idunno.sandbox.host import folders
 from idunno.sandbox.volumes import trees
 from idunno.sandbox.volumes.layout import CLUSTER, FILES, FIXED_PATHS, LOCK, RELEASED, SUBORDINATE
+from idunno.worker.storage.helper import Helper, helper_for
 from idunno.worker.storage.stored_files import on_disk
-from idunno.worker.volumes.helper import Helper, helper_for
 
 log = logging.getLogger("idunno.worker")
 

@@ -26,9 +26,9 @@ from idunno.worker.core.process_spec import ProcessSpec
 from idunno.worker.core.volume_quota import VolumeQuota
 from idunno.worker.hosting.volume_access import EndProcess, Spawn, VolumeBusy
 from idunno.worker.processes.runner import Runner
+from idunno.worker.storage.helper import helper_for
 from idunno.worker.storage.stored_files import on_disk
 from idunno.worker.volumes.copies import AtRest, Copies
-from idunno.worker.volumes.helper import helper_for
 from idunno.worker.volumes.holding import Holding
 from idunno.worker.volumes.replacements import Replacements
 from idunno.worker.volumes.writer import NO_LEASE, Writer

@@ -12,9 +12,9 @@ from idunno.sandbox.volumes.layout import LOAN, SUBORDINATE
 from idunno.worker.discarded.processes import AppProcess
 from idunno.worker.discarded.records import SetRecord, new_name
 from idunno.worker.discarded.sets import DiscardedSets
+from idunno.worker.storage.helper import helper_for
 from idunno.worker.storage.stored_files import on_disk
 from idunno.worker.volumes.folders import VolumeFolder
-from idunno.worker.volumes.helper import helper_for
 
 INCOMPLETE: Final = "incomplete-files"
 """What FILES is called once the lent ones are lost. The volume then counts as missing."""

@@ -9,11 +9,11 @@ from idunno.base.errors import IdunnoError
 from idunno.coordinator.state_machine.schema.volumes import EndReplacement, Replacement
 from idunno.models.hosted.volumes import SIZE_MAX
 from idunno.sandbox.volumes import incoming
+from idunno.worker.storage.helper import helper_for
 from idunno.worker.storage.start_room import check_stop_and_start
 from idunno.worker.storage.stored_files import on_disk
 from idunno.worker.storage.working_folder import COPIED_BYTES_MAX
 from idunno.worker.volumes.copies import Copies
-from idunno.worker.volumes.helper import helper_for
 from idunno.worker.volumes.holding import Holding
 
 

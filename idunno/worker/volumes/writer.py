@@ -20,8 +20,8 @@ from idunno.worker.core.volume_quota import VolumeQuota
 from idunno.worker.hosting.volume_access import EndProcess, Spawn
 from idunno.worker.processes import reasons
 from idunno.worker.processes.runner import Runner
+from idunno.worker.storage.helper import Helper, helper_for
 from idunno.worker.storage.stored_files import on_disk
-from idunno.worker.volumes.helper import Helper, helper_for
 from idunno.worker.volumes.holding import Holding
 from idunno.worker.volumes.kills import Kills
 from idunno.worker.volumes.loans import Loans

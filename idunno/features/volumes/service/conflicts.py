@@ -75,7 +75,7 @@ class VolumeConflicts:
         return _paths(await conflicts_of(holding, old, new))
 
     async def _plan_reset(self, call: Call[api.Reset]) -> api.Paths:
-        from idunno.worker.volumes.helper import helper_for
+        from idunno.worker.storage.helper import helper_for
 
         model, names = call.request.model, list(dict.fromkeys(map(name_of, call.request.paths)))
         async with helper_for((await self._holding(call)).folder.path) as helper:

@@ -13,8 +13,8 @@ from idunno.sandbox.kept import deleted
 from idunno.sandbox.kept.names import Bases
 from idunno.sandbox.volumes.layout import FILES
 from idunno.sdfs.core.block_id import block_id
+from idunno.worker.storage.helper import helper_for
 from idunno.worker.volumes.conflicts import Shipped, find_conflicts, home_of, in_sandbox
-from idunno.worker.volumes.helper import helper_for
 from idunno.worker.volumes.layers import Archive, Reader
 
 pytestmark = pytest.mark.real_time

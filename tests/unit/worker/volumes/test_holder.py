@@ -13,9 +13,9 @@ from idunno.base.errors import NoQuorum
 from idunno.base.tasks import kill_process, start_process
 from idunno.coordinator.state_machine.schema.volumes import VolumeRecord, VolumeTable
 from idunno.sandbox.volumes.layout import RELEASED
+from idunno.worker.storage.helper import Helper, helper_for
 from idunno.worker.volumes.folders import Epoch, VolumeFolder
 from idunno.worker.volumes.held import MISSING, HeldVolume
-from idunno.worker.volumes.helper import Helper, helper_for
 from idunno.worker.volumes.holder import Holder
 from idunno.worker.volumes.holding import HolderNode, Holding, lease_clock_s
 
