@@ -8,7 +8,6 @@ ends the process. It names no file, since a name may be anybody's data.
 from __future__ import annotations
 
 import json
-import shutil
 import signal
 import sys
 import threading
@@ -22,9 +21,8 @@ from idunno.base.errors import Corrupt
 from idunno.base.os_errors import is_dir
 from idunno.ipc.parent import die_with
 from idunno.sandbox.child.pidfds import pidfd_open, pidfd_send_signal
-from idunno.sandbox.containers.commands import remove_folder
 from idunno.sandbox.containers.users import new_users
-from idunno.sandbox.kept import baselines, loans, resets, sets, taking, view
+from idunno.sandbox.kept import baselines, loans, measuring, resets, sets, taking, view
 from idunno.sandbox.volumes import incoming, owners, packing, parts, places, trees
 from idunno.sandbox.volumes.layout import FILES, MIRROR
 from idunno.sandbox.volumes.mirror import Mirror
@@ -32,10 +30,6 @@ from idunno.sandbox.volumes.mirror import Mirror
 MIRROR_RESERVE_BYTES: Final = 2 * 1024**3
 """What a mirror leaves of the disk: twice the amount below which apps may write no more."""
 CHECK_S: Final = 0.5
-PAUSE_FACTOR: Final = 50
-"""A slow measurement is repeated after this multiple of its CPU time."""
-GROWTH_BYTES: Final = 256 * 1024**2
-"""It is repeated at once when the disk has lost this much room."""
 
 
 class Jobs:
@@ -55,6 +49,10 @@ class Jobs:
         self._is_mirrored = True
         self._mirror.update(self._files, self._root_id, set(mapped))
         return self._mirror.digest()
+
+    def is_mapped(self, mapped: list[int]) -> bool:
+        """Whether any file in the mirror is."""
+        return self._mirror.has_any(mapped)
 
     def settle_mirror(self, mapped: list[int]) -> bool:
         return self._mirror.settle(self._files, set(mapped))
@@ -149,12 +147,12 @@ class Jobs:
         for folder in incoming.leftovers(self._folder):
             _remove(folder)
 
-    def watch(self, runner: int, deadline_s: float) -> None:
-        """Respond with the sizes again and again. Kill the runner when the lease ends, which a
-        hanging node would not. Each further line is a new deadline, by CLOCK_BOOTTIME."""
+    def watch(self, runner: int, deadline_s: float, delay_s: float = 0.0) -> None:
+        """Respond with `measuring.reports`. Kill the runner when the lease ends, which a hanging
+        node would not. Each further line is a new deadline, by CLOCK_BOOTTIME."""
         self._deadline_s = deadline_s
         threading.Thread(target=self._end_at_deadline, args=[pidfd_open(runner)], daemon=True).start()
-        threading.Thread(target=self._report_sizes, daemon=True).start()
+        threading.Thread(target=self._report_sizes, args=[delay_s], daemon=True).start()
         for line in sys.stdin.buffer:
             self._deadline_s = json.loads(line)[0]
 
@@ -175,25 +173,15 @@ class Jobs:
         with suppress(ProcessLookupError):
             pidfd_send_signal(runner, signal.SIGKILL)
 
-    def _report_sizes(self) -> None:
-        while True:
-            before_s, free = time.thread_time(), self._free_bytes()
-            try:
-                sizes = view.sizes(self._folder)
-            except OSError:  # the next copy reports why
-                sizes = None
-            _respond([sizes, self._free_bytes()])
-            due_s = time.monotonic() + (time.thread_time() - before_s) * PAUSE_FACTOR
-            time.sleep(CHECK_S)
-            while time.monotonic() < due_s and self._free_bytes() > free - GROWTH_BYTES:
-                time.sleep(CHECK_S)
-
-    def _free_bytes(self) -> int:
-        return shutil.disk_usage(self._folder).free
+    def _report_sizes(self, delay_s: float) -> None:
+        for report in measuring.reports(self._folder, delay_s):
+            _respond(report)
 
 
 def _remove(folder: Path) -> None:
     """`rm` cannot enter a folder without permissions, which the walk adds."""
+    from idunno.sandbox.containers.commands import remove_folder  # it would double the start of every helper
+
     with suppress(OSError):
         trees.stored_bytes(folder)
     remove_folder(str(folder))

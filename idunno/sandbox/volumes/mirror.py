@@ -13,7 +13,7 @@ import json
 import os
 import shutil
 import time
-from collections.abc import Container
+from collections.abc import Container, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -93,6 +93,10 @@ class Mirror:
         age_ns = max(0, time.time_ns() - max(changed_ns for _, changed_ns in changes))
         time.sleep(max(0, RECENT_NS - age_ns) / 10**9)
         return bool(changes & self._large_changes(top, mapped))
+
+    def has_any(self, inodes: Iterable[int]) -> bool:
+        """Whether it has a duplicate of one of these files."""
+        return any(self._paths.get(inode) in self._known for inode in inodes)
 
     def digest(self) -> str:
         """That of the last update. It changes with the files."""

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -31,7 +32,19 @@ AFTER_STOP_S: Final = 300.0
 """An app may rewrite all its files as it stops, and the copy before a rollout matters most."""
 CATCH_UPS_MAX: Final = 3
 """A large file may change again during each pass over it."""
+TRUST_FACTOR: Final = 500
+TRUST_MAX_S: Final = 3_600.0
+"""inotify misses rare kinds of writes, so files at rest are compared again after this multiple of
+the time that it took, and at least this often."""
 type AtRest = Callable[[], AbstractAsyncContextManager[str]]
+
+
+class _Compared(NamedTuple):
+    """A pass after which the last copy had all files. Times are those of the monotonic clock."""
+
+    began_s: float
+    trusted_until_s: float
+    mapped: list[int]  # what the app has mapped, among which is none of those files
 
 
 class Copies:
@@ -41,14 +54,25 @@ class Copies:
         self._holding, self._writer = holding, writer
         self._one_at_a_time = asyncio.Lock()
         self._copied = ""  # the mirror's digest at the last copy
+        self._compared: _Compared | None = None
+
+    async def is_current(self) -> bool:
+        """Whether the last copy is known to have all files, without a look at them."""
+        if (last := self._compared) is None or not self._copied or time.monotonic() > last.trusted_until_s:
+            return False
+        return self._writer.has_rested_since(last.began_s) and await self._writer.mapped_inodes() == last.mapped
 
     async def make(self, at_rest: AtRest, *, precedes_rollout: bool = False) -> None:
         """Record a copy if files have changed. They do not change in the context `at_rest`, for
         which only the changes of the last moments are left."""
         async with self._one_at_a_time:
+            self._compared, began_s, mapped = None, time.monotonic(), await self._writer.mapped_inodes()
             try:
                 async with helper_for(self._holding.folder.path) as helper:
                     await self._make(helper, at_rest, precedes_rollout=precedes_rollout)
+                    if not await helper.call("is_mapped", mapped):
+                        trusted_s = min(TRUST_MAX_S, TRUST_FACTOR * (time.monotonic() - began_s))
+                        self._compared = _Compared(began_s, began_s + trusted_s, mapped)
             except DiskFailed:  # half a mirror only takes room from the app
                 await on_disk(lambda: folders.remove(str(self._holding.folder.path / MIRROR)))
                 raise

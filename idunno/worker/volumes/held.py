@@ -258,7 +258,8 @@ class HeldVolume:
             ended, had_error = self.writer.starts - bool(self.writer.running), bool(self._error)
             began_s, self._copied_files, self._early_copy_s = self._now_s(), self.writer.lent_files, math.inf
             try:
-                await self._copy(self.writer.paused)
+                if had_error or not await self._copies.is_current():
+                    await self._copy(self.writer.paused)
                 pause_s, self._copied_starts = COPY_S, ended
                 self._early_copy_s = self._now_s() + max(NEW_FILE_S, NEW_FILE_FACTOR * (self._now_s() - began_s))
             except IdunnoError:  # it is reported

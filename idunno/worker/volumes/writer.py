@@ -5,14 +5,17 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import logging
+import math
+import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
 from idunno.base.errors import DiskFailed, NotReady
-from idunno.base.tasks import Tasks, abandon, end, in_thread, is_set_within
+from idunno.base.tasks import Tasks, abandon, end, in_thread, is_set_within, until_beat_s
 from idunno.models.hosted.volumes import BUSY, CLEAN, KILLED, LEASE_S
+from idunno.sandbox.kept.measuring import GROWTH_BYTES, REPORT_S
 from idunno.sandbox.volumes.layout import VolumeMount
 from idunno.sandbox.volumes.pausing import Writers
 from idunno.worker.core.process_spec import ProcessSpec
@@ -31,6 +34,9 @@ log = logging.getLogger("idunno.worker")
 CHECK_S: Final = 0.5
 FIRST_SIZE_S: Final = 2.0
 """How long a start waits for the size from which its growth counts."""
+SLOW_SIZE_S: Final = 0.25
+POSTPONED_S: Final = 10.0
+"""A measurement that takes that much CPU time follows a start after so long, if there is room."""
 NO_LEASE: Final = f"no leader has confirmed within {LEASE_S:g} s that this node holds its volume: see `idunno status`"
 
 
@@ -41,6 +47,8 @@ class Writer:
         self._holding, self._on_size, self._on_exit = holding, on_size, on_exit
         self._loans = Loans(holding.folder, holding.node.sets)
         self.lent_files = 0  # at the last measurement
+        self._cost_s, self._measured_starts = 0.0, 0  # its CPU time, and `starts` then
+        self._rest_s = math.inf, -math.inf  # since and until when no file has changed, by the monotonic clock
         self.quota = VolumeQuota(holding.model)
         self.kills = Kills(holding.folder)
         self.version = 0  # of the last process
@@ -81,13 +89,26 @@ class Writer:
             name = await self._loans.begin(self._holding.model, version, paths, keeps=keeps)
             mount = VolumeMount(str(folder.files), paths, lock, name, keeps, self._holding.record.home)
             runner = await spawn(dataclasses.replace(spec, volume=mount))
-        self._begin_guard(runner, version, measured, in_container=bool(spec.image))
+        delay_s = POSTPONED_S if self._may_postpone_size() else 0.0
+        self._begin_guard(runner, version, measured, delay_s, in_container=bool(spec.image))
         try:
-            await is_set_within(measured, FIRST_SIZE_S)
+            await is_set_within(measured, 0 if delay_s else FIRST_SIZE_S)
         except BaseException:
             await runner.close()
             raise
         return runner
+
+    def _may_postpone_size(self) -> bool:
+        """The helper measures at once if the disk loses GROWTH_BYTES. So that is the most which a
+        process adds unseen: this one, and each since the last measurement."""
+        unseen_bytes = (self.starts - self._measured_starts + 2) * GROWTH_BYTES
+        has_room = 0 < self.quota.size <= self._holding.limit - unseen_bytes and not self.quota.is_disk_low
+        return has_room and self._cost_s > SLOW_SIZE_S
+
+    def has_rested_since(self, time_s: float) -> bool:
+        """Whether the running process has changed no file since then, as far as inotify shows."""
+        since_s, until_s = self._rest_s
+        return self.running is not None and since_s <= time_s and time.monotonic() < until_s + 2 * REPORT_S
 
     async def take_over(self) -> None:
         """Claim the files that the record names. A process that has them is the writer from now on.
@@ -98,7 +119,6 @@ class Writer:
         if process is not None and process.runner is not None:
             record = process.record
             self._end = holding.node.ends.get((record.model, record.version), _retire)
-            process.runner.on_measured(0)
             self._begin_guard(process.runner, record.version, asyncio.Event(), in_container=record.in_container)
             await self.kills.on_start()
 
@@ -115,11 +135,15 @@ class Writer:
             await self._end_process()
             await self._loans.end()
 
-    def _begin_guard(self, runner: Runner, version: int, measured: asyncio.Event, *, in_container: bool) -> None:
+    def _begin_guard(
+        self, runner: Runner, version: int, measured: asyncio.Event, delay_s: float = 0.0, *, in_container: bool
+    ) -> None:
+        runner.on_measured(0)  # or its kept files would count against the limit of its other files
+        self._rest_s = math.inf, -math.inf
         self.quota.on_start(is_other_version=version != self.version)
         self._runner, self._in_container, self.version = runner, in_container, version
         self.starts += 1
-        self._tasks.begin(self._guard(runner, measured), f"guard of volume {self._holding.model}")
+        self._tasks.begin(self._guard(runner, measured, delay_s), f"guard of volume {self._holding.model}")
 
     async def mapped_inodes(self) -> list[int]:
         if (runner := self.running) is None:
@@ -192,20 +216,20 @@ class Writer:
         if (runner := self.running) is not None and self._end is not None:
             await self._end(runner)
 
-    async def _guard(self, runner: Runner, measured: asyncio.Event) -> None:
-        watch = self._tasks.begin(self._watch(runner, measured), f"size of volume {self._holding.model}")
+    async def _guard(self, runner: Runner, measured: asyncio.Event, delay_s: float) -> None:
+        watch = self._tasks.begin(self._watch(runner, measured, delay_s), f"size of volume {self._holding.model}")
         while runner.alive:
             if not self._holding.has_lease:
                 runner.kill_for(NO_LEASE)
-            await asyncio.sleep(CHECK_S)
+            await asyncio.sleep(until_beat_s(CHECK_S))
         await end(watch)
         self._on_exit()
 
-    async def _watch(self, runner: Runner, measured: asyncio.Event) -> None:
+    async def _watch(self, runner: Runner, measured: asyncio.Event, delay_s: float) -> None:
         while runner.alive:
             try:
                 async with helper_for(self._holding.folder.path) as helper:
-                    await helper.send("watch", runner.pid, self._helper_deadline_s())
+                    await helper.send("watch", runner.pid, self._helper_deadline_s(), delay_s)
                     renewals = asyncio.create_task(self._pass_on_lease(helper))
                     try:
                         await self._enforce_size(helper, runner, measured)
@@ -220,10 +244,12 @@ class Writer:
         # A measurement may miss what is written during it, so the next one shows that.
         reason, received_s = "", deque([asyncio.get_running_loop().time()], maxlen=2)
         while not reason:
-            sizes, free = await helper.receive()
+            sizes, free, self._cost_s, since_s = await helper.receive()
+            self._rest_s = math.inf if since_s is None else since_s, time.monotonic()
             size, other_bytes = None, 0
             if sizes is not None:
                 size, other_bytes, self.lent_files = sizes
+                self._measured_starts = self.starts
                 runner.on_measured(other_bytes)
             reason = self.quota.on_measured(size, self._holding.limit, free, other_bytes)
             measured.set()
@@ -235,9 +261,11 @@ class Writer:
         runner.kill_for(reason)
 
     async def _pass_on_lease(self, helper: Helper) -> None:
+        passed_s = 0.0
         while True:
-            await asyncio.sleep(CHECK_S)
-            await helper.send(self._helper_deadline_s())
+            await asyncio.sleep(until_beat_s(CHECK_S))
+            if (deadline_s := self._helper_deadline_s()) != passed_s:
+                await helper.send(passed_s := deadline_s)
 
     def _helper_deadline_s(self) -> float:
         """The node acts first, since it can say why."""

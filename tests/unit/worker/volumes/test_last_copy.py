@@ -13,6 +13,7 @@ pytestmark = pytest.mark.virtual_time
 
 async def test_each_stop_brings_one_copy_as_soon_as_its_process_has_exited(monkeypatch):
     writer, copies = AsyncMock(starts=0, running=None, is_loading=False), AsyncMock()
+    copies.is_current.return_value = False
     monkeypatch.setattr(held, "Writer", lambda *parts: writer)
     monkeypatch.setattr(held, "Copies", lambda *parts: copies)
     for step in ("_open", "_replace_files", "_report"):
