@@ -86,7 +86,9 @@ class Jobs:
 
     def unpack_incoming(self, limit: int) -> None:
         """As `unpack`, beside the present files."""
-        incoming.unpack(sys.stdin.buffer, self._folder, self._root_id, limit, MIRROR_RESERVE_BYTES)
+        incoming.unpack(
+            sys.stdin.buffer, self._folder, self._root_id, limit, MIRROR_RESERVE_BYTES, view.walk(self._folder)
+        )
 
     def places(self, paths: list[str]) -> list[str]:
         return places.stored_at(self._files, paths)

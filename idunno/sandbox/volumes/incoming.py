@@ -9,12 +9,12 @@ import errno
 import hashlib
 import os
 import shutil
+from collections.abc import Iterable
 from pathlib import Path
 from typing import BinaryIO, Final
 
 from idunno.base.os_errors import exists
 from idunno.formats.volume_copies import PIECE_BYTES_MAX, PLACES_FILE
-from idunno.sandbox.kept import view
 from idunno.sandbox.volumes import owners, packing, places, trees
 from idunno.sandbox.volumes.layout import FILES
 
@@ -22,8 +22,16 @@ INCOMING: Final = "incoming"
 REPLACED: Final = "replaced-"
 
 
-def unpack(source: BinaryIO, folder: Path, root_id: int | None, limit: int, reserve_bytes: int) -> None:
-    """`limit`: the most bytes, as a volume counts them. Raises Corrupt too."""
+def unpack(
+    source: BinaryIO,
+    folder: Path,
+    root_id: int | None,
+    limit: int,
+    reserve_bytes: int,
+    present: Iterable[trees.Found] = (),
+) -> None:
+    """`limit`: the most bytes, as a volume counts them. `present`: its files, also the lent ones,
+    whose owners the new ones get. Raises Corrupt too."""
     total = 0
 
     def count(added: int) -> None:
@@ -38,7 +46,7 @@ def unpack(source: BinaryIO, folder: Path, root_id: int | None, limit: int, rese
 
     packing.unpack(source, folder / INCOMING, root_id, count)
     if root_id is not None:
-        owners.inherit(folder / INCOMING, view.walk(folder), root_id)
+        owners.inherit(folder / INCOMING, present, root_id)
         trees.sync_tree(folder / INCOMING)
     if not os.path.lexists(folder / INCOMING / PLACES_FILE):  # or the next start would count as the first
         places.copy_record(folder / FILES, folder / INCOMING)
