@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
@@ -42,7 +42,7 @@ class _Followed:
 
     watch: Watch
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)  # held during a check and its offer
-    is_retired: bool = False
+    has_end: bool = False  # rule 2 is seen to
 
 
 class Keeper:
@@ -54,6 +54,8 @@ class Keeper:
         self._node, self._cluster, self._machine = node, cluster, cluster.machine
         self._processes, self._shelf = processes, shelf
         self.offers = Offers(node, cluster, wall_ms)
+        self.keep_on: Callable[[set[NodeId], str], Awaitable[None]] | None = None
+        """Calls `keep_now` for a model on those of these nodes that respond."""
         self._followed: dict[str, _Followed] = {}
         self._must_check, self._must_offer, self._tasks = asyncio.Event(), asyncio.Event(), Tasks()
         self._now_s = asyncio.get_running_loop().time
@@ -112,6 +114,8 @@ class Keeper:
                     is_replaced = old is not new and (new.is_web or old.record.version != new.record.version)
                     if is_replaced and is_wanted(self._machine, old.record):
                         await self._check(old, is_urgent=True)
+                if self.keep_on is not None and (nodes := self._replaced_elsewhere(new.record)):
+                    await self.keep_on(nodes, new.record.model)
 
     def obstacle(self, model: str) -> str:
         """Why no process may start without a volume, by rule 1; "" if one may."""
@@ -125,6 +129,14 @@ class Keeper:
         if is_wanted(self._machine, process.record):
             await self._check_and_offer(process, is_urgent=True)
         return process.record.files if process.record.has_data and process.record.why_not_taken else []
+
+    def _replaced_elsewhere(self, new: SetRecord) -> set[NodeId]:
+        """The other workers of the serving version, if this one may take over without its files."""
+        machine = self._machine
+        serving, pending = machine.registry.find(new.model), machine.registry.pending(new.model)
+        if serving is None or pending is None or pending.version != new.version or machine.has_volume(new.model):
+            return set()
+        return {one.node for one in serving.workers if one.node != self._node and machine.may_keep(serving)}
 
     def _awaits_upgrade(self) -> bool:
         return self._machine.roster.machine_version < KEEPS_SINCE and self._now_s() < self._opened_s + UPGRADE_S
@@ -147,9 +159,13 @@ class Keeper:
         record = process.record
         if not process.has_loaded or process.has_exited or record.lent_by:
             return None
-        if record.name not in self._followed:
-            self._followed[record.name] = _Followed(Watch(process))
-        return None if self._machine.configs.of(record.model).ephemeral else self._followed[record.name]
+        if (followed := self._followed.get(record.name)) is None:
+            followed = self._followed[record.name] = _Followed(Watch(process))
+        if not self._machine.configs.of(record.model).ephemeral:
+            return followed
+        volume = self._machine.volumes.find(record.model)
+        followed.has_end = volume is not None and volume.keeps  # the setting that brings those files restarts it
+        return None
 
     async def _check_for_ever(self) -> None:
         while True:
@@ -203,8 +219,8 @@ class Keeper:
             return
         for process in self._of(model):
             is_other = process.is_serving and process.record.name != self._machine.volumes.get(model).takeover
-            if is_other and (followed := self._follow(process)) is not None and not followed.is_retired:
-                followed.is_retired = True
+            if is_other and (followed := self._follow(process)) is not None and not followed.has_end:
+                followed.has_end = True
                 self._tasks.begin(_retire(process), f"stop of a process of {model}")
 
     # -- sets --------------------------------------------------------------------------------------

@@ -29,7 +29,7 @@ class Pace:
     """That of one process."""
 
     _checked_s: float = -math.inf
-    _cost_s: float = 0.0
+    _costs_s: tuple[float, float] = (0.0, 0.0)  # of the last two checks, since a busy machine may delay one
     _work: Work = _UNKNOWN  # before the last check
     _is_idle: bool = False
     _is_settled: bool = False  # by that check
@@ -37,7 +37,7 @@ class Pace:
 
     def is_due(self, now_s: float, work: Work, *, has_data: bool) -> bool:
         """Data that is known is checked only to keep its description fresh."""
-        pause_s = max(PAUSE_MIN_S, PAUSE_FACTOR * self._cost_s)
+        pause_s = max(PAUSE_MIN_S, PAUSE_FACTOR * min(self._costs_s))
         if has_data or (self._is_settled and work == self._work):
             pause_s = max(pause_s, LONG_PAUSE_S)
         elif self._is_settled and self._has_no_request(work):
@@ -48,7 +48,7 @@ class Pace:
 
     def on_checked(self, began_s: float, now_s: float, work: Work) -> None:
         self._is_idle, self._is_settled = self._has_no_request(work), True
-        self._checked_s, self._cost_s, self._work = now_s, now_s - began_s, work
+        self._checked_s, self._costs_s, self._work = now_s, (self._costs_s[1], now_s - began_s), work
 
     def may_hold(self, now_s: float) -> bool:
         """Without a request between the last two checks, a hold keeps nobody waiting."""

@@ -30,7 +30,7 @@ class DiscardedService:
 
     def __init__(self, node: NodeContext, sets: DiscardedSets) -> None:
         self._node, self._machine, self._sets = node, node.machine, sets
-        sets.keeper.offers.everywhere = self._records_everywhere
+        sets.keeper.offers.everywhere, sets.keeper.keep_on = self._records_everywhere, self._keep_on
         node.server.register(api.DISCARDED, self._list)
         node.server.register(api.READ_SET, self._read)
         node.server.register(api.NODE_APPS, self._apps)
@@ -101,6 +101,10 @@ class DiscardedService:
     async def _records_everywhere(self, model: str) -> list[SetRecord]:
         survey = await Survey.of(self._node, model)
         return [one for _, one in (*survey.running, *survey.ending, *survey.sets)]
+
+    async def _keep_on(self, nodes: set[NodeId], model: str) -> None:
+        alive = nodes & {one.node for one in self._node.members() if one.is_alive}
+        await self._node.call_all(alive, OWN_SETTLE, ByModel(model), timeout_s=ASK_S)
 
     def _info(self, node: NodeId, record: SetRecord, actor: Actor) -> DiscardedSet:
         is_readable = may_read(self._machine, actor, record)

@@ -10,6 +10,9 @@ from idunno.base.errors import DiskFailed
 from idunno.sandbox.kept.sets import Summary
 from idunno.worker.discarded.pace import Pace, Work
 from idunno.worker.discarded.records import RECENT_MS, SetRecord, first_among, last_stored
+from tests.support.state_machine import N1
+from tests.unit.features.config.support import change
+from tests.unit.features.volumes.test_kept_files import KEEP, node
 from tests.unit.worker.discarded.site import DATABASE, Site, data
 
 
@@ -140,6 +143,18 @@ async def test_data_that_cannot_be_kept_yet_or_read_prevents_sleep():
             await site.keeper.refused_files(process)
 
 
+async def test_the_end_of_ephemeral_leaves_the_restart_to_the_settings():
+    async with Site() as site:
+        site.world.do(KEEP, node(N1))
+        site.world.do(change(ephemeral=True))
+        process = site.start("ephemeral")
+        await asyncio.sleep(3)
+        site.world.do(change("ephemeral"))
+        await asyncio.sleep(5)
+        assert site.machine.has_volume("m")
+        process.runner.retire.assert_not_awaited()
+
+
 def ran(name, from_ms, to_ms, **fields):
     return SetRecord(name, "m", 1, "", "", from_ms * 10**6, ended_ms=to_ms, **fields)
 
@@ -159,7 +174,8 @@ def test_only_the_last_set_of_the_previous_release_is_offered_and_only_once():
 
 def test_a_costly_check_is_rare_unless_there_were_requests():
     pace, work = Pace(), Work(1.0, 0, 1.0)
-    pace.on_checked(0.0, 1.0, work)
+    for _ in range(2):
+        pace.on_checked(0.0, 1.0, work)
 
     def due_s(now):
         return next(second for second in range(999) if pace.is_due(second, now, has_data=False))
