@@ -51,6 +51,7 @@ class SetRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     is_stateless: bool = False  # it is an engine, or a model.py that asks for several processes
     scratch: list[str] = []  # the patterns of files that its requests remove again, unless they are cut off
     awaits_volume: bool | None = None  # it has ended with data, and no volume has come since; None: undecided
+    is_stored: bool = False  # it is of release 0.8.0, so only the times of its files show their changes
     lent_by: str = ""  # the folder of the volume whose loan it has
 
     @property

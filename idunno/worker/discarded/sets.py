@@ -64,7 +64,8 @@ class DiscardedSets:
             if record.ended_ms and path.parent == self._shelf.path and record.name not in upgraded:
                 self.records[record.name] = record
             else:
-                self._begin_inspection(AppProcess(record, SetFolder(path)))
+                is_stored = record.is_stored or record.has_data is None
+                self._begin_inspection(AppProcess(replace(record, is_stored=is_stored), SetFolder(path)))
         self._tasks.begin(self._sweep_for_ever(), "sweep of discarded files")
         self.keeper.open()
 
@@ -212,5 +213,6 @@ def _ended(now: SetRecord, found: SetRecord) -> SetRecord:
         return replace(record, files=[], has_data=False, awaits_volume=False)
     if now.has_data is None and now.files and not found.files:  # release 0.8.0 has counted more kinds of files
         return replace(now, awaits_volume=False)
-    has_data = bool(record.has_data) and not has_only_scratch(record)
+    is_moved = record.is_stored and bool(record.offered_to)  # a takeover changes the times of the rest
+    has_data = bool(record.has_data) and not (is_moved or has_only_scratch(record))
     return replace(record, has_data=has_data, awaits_volume=has_data and found.awaits_volume is None)

@@ -25,6 +25,7 @@ def test_a_local_cluster_starts_its_app_with_the_rows_of_its_last_process(tmp_pa
         cluster.old_command("down", "--dir", str(cluster.directory))
         Cluster.up(cluster)
         app.assert_has_rows(has_moved=True)
+        assert "unkept-data" not in [one["kind"] for one in cluster.json("status")["attention"]]
 
 
 def test_an_app_gets_its_rows_back_at_the_end_of_a_rolling_upgrade(tmp_path):
