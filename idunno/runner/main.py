@@ -45,6 +45,7 @@ from idunno.ipc.activity import Activity
 from idunno.ipc.control import (
     MODEL_NICE,
     STACK_SIGNAL,
+    WORKING_FOLDER,
     Answer,
     Continue,
     Count,
@@ -270,6 +271,8 @@ class ModelRunner:
             request.model, request.keyless_ports, request.secret_values, request.likely_target, request.served_at
         )
         variables = _container_variables(request)
+        if variables is None and os.path.basename(request.folder) == WORKING_FOLDER:
+            _allow_large_writes(request)
         if variables is None and request.volume:
             from idunno.runner.volume import link_volume  # few models need it
 
@@ -373,11 +376,19 @@ def _prepare(request: Prepare | Load) -> str:
     return threads_variable
 
 
+def _allow_large_writes(request: Load) -> None:
+    """Only a process with such files pays for the hook. Call it before the kept files are there,
+    which may be very many."""
+    from idunno.sandbox.volumes.large_files import copy_on_write, has_links  # only a writable folder needs them
+
+    if request.offline or has_links(request.folder):
+        copy_on_write(Path(request.folder).parent)
+
+
 def _go_offline(folder: Path) -> None:
-    from idunno.runner.downloads.offline import copy_on_write, use_fetched_files  # few models need them
+    from idunno.runner.downloads.offline import use_fetched_files  # few models need them
 
     use_fetched_files(Path.home(), folder)
-    copy_on_write(Path.home())
 
 
 def summary(signature: Signature) -> str:

@@ -34,8 +34,9 @@ def link_volume(request: Load) -> None:
         lending.gather(top, bases)
         links = link_paths(top, request.volume_paths, working, home, code, deleted.read(top))
         if request.keeps:
-            lending.remove_deleted(top, bases, home)
-            lending.lend(top, bases, [str(link.relative_to(home)) for link in links], home)
+            declared = [str(link.relative_to(home)) for link in links]
+            lending.remove_hidden(lending.hidden(top, bases, declared, home), home)
+            lending.lend(top, bases, declared, home)
     except OSError as error:
         raise ModelFailed(f"the volume cannot be used: {error}") from None
     if links:

@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 
 from idunno.base.text import masked
-from idunno.ipc.control import WORKING_FOLDER
 from idunno.models.hosted.access import PORTS_VARIABLE
 from idunno.models.requirements.lines import excluded_by_python
 from idunno.models.signature import TEXT, Signature, row_size, takes_raw
@@ -122,8 +121,6 @@ def sandbox_hint(error: BaseException | None) -> str:
     for _ in range(CAUSES_MAX):
         if error is None:
             break
-        if isinstance(error, PermissionError) and isinstance(error.filename, str) and _is_large_file(error.filename):
-            return f"{SANDBOX_HINT}; the largest files of the model stay read-only, so write to a new one"
         for frame, _ in traceback.walk_tb(error.__traceback__):
             if frame.f_code is subprocess.Popen.__init__.__code__:
                 command = frame.f_locals["self"].args
@@ -133,10 +130,6 @@ def sandbox_hint(error: BaseException | None) -> str:
                 return f"it starts the program {program}, but {SANDBOX_HINT}{way_out}"
         error = error.__cause__ or error.__context__
     return SANDBOX_HINT
-
-
-def _is_large_file(path: str) -> bool:
-    return os.path.islink(path) and WORKING_FOLDER in Path(path).absolute().parts
 
 
 def _is_misspelt(error: AttributeError) -> bool:

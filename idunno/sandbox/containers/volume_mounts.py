@@ -111,10 +111,11 @@ class VolumeMounts:
         """Move the kept files into the container's layer, which must not be mounted."""
         if not self._keeps:
             return
-        if deleted.read(self._top):  # only its storage driver knows how a layer marks a deletion
-            lending.remove_deleted(self._top, self._bases, _files_of(self._enclosure, creation.NAME).find("/"))
-            self._enclosure.podman("unmount", creation.NAME)
         declared = [str(target.relative_to("/")) for target in self.targets]
+        if hidden := lending.hidden(self._top, self._bases, declared, self._image.find("/")):
+            # Only its storage driver knows how a layer marks a deletion.
+            lending.remove_hidden(hidden, _files_of(self._enclosure, creation.NAME).find("/"))
+            self._enclosure.podman("unmount", creation.NAME)
         lending.lend(self._top, self._bases, declared, root, self._image.find("/"))
         self._restore_leading_folders(root)
 
@@ -157,8 +158,8 @@ class VolumeMounts:
         return self._image.resolved(self._home / path[2:] if path.startswith("~/") else self._working / path)
 
     def _spellings(self, target: PurePosixPath) -> list[str]:
-        starts = {"": self._working, "~/": self._home}
-        relative = [f"{prefix}{target.relative_to(one)}" for prefix, one in starts.items() if one in target.parents]
+        starts = sorted([("", self._working), ("~/", self._home)], key=lambda one: -len(one[1].parts))  # as in Bases
+        relative = [f"{prefix}{target.relative_to(one)}" for prefix, one in starts if one in target.parents]
         return [*relative, str(target)]
 
     def _code(self, command: str) -> list[PurePosixPath]:

@@ -13,12 +13,21 @@ import os
 import re
 import stat
 import struct
+import time
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import Final
 
 PIECE_BYTES: Final = 1 << 20
 """A multiple of every size of a page."""
+COMPARED_BYTES_MAX: Final = 64 * 1024**2
+"""A larger file counts as changed once it is written."""
+DATABASE_BYTES_MAX: Final = 2 * 1024**3
+"""Likewise for a SQLite database, which readers write too."""
+REMEMBERED_MAX: Final = 64
+RECENT_NS: Final = 2 * 10**9
+"""A file that has changed within this time can change again without new times."""
+_remembered: Final[dict[tuple[int, ...], str]] = {}
 _SQLITE: Final = b"SQLite format 3\0"
 _HEADER_BYTES: Final = 100
 _BOOKKEEPING: Final = ((18, 20), (24, 32), (92, 100))
@@ -36,14 +45,45 @@ _FRAME_HEADER: Final = struct.Struct(">II8s8x")
 def content_digest(folder: int, name: str) -> str:
     """For a regular file in the folder with this descriptor. A process that has the file open must
     not call this, since it would lose its locks. Raises OSError."""
-    digest = hashlib.sha256()
     with ExitStack() as opened:
         file = _open(folder, name, opened)
         header = os.pread(file, _HEADER_BYTES, 0)
         page_bytes = _PAGE_SIZES.get(int.from_bytes(header[16:18])) if header.startswith(_SQLITE) else None
-        wal = _open_wal(folder, name, opened) if page_bytes else None
-        for piece in _database_pieces(file, wal, page_bytes) if page_bytes else _pieces(file):
-            digest.update(piece)
+        return _database_digest(file, _open_wal(folder, name, opened), page_bytes) if page_bytes else _of(_pieces(file))
+
+
+def is_sqlite(folder: int, name: str) -> bool:
+    with suppress(OSError), ExitStack() as opened:
+        return os.pread(_open(folder, name, opened), len(_SQLITE), 0) == _SQLITE
+    return False
+
+
+def are_equal(folder: int, other_folder: int, name: str, size: int) -> bool:
+    """Whether the regular files with this name begin with the same `size` bytes. Raises OSError."""
+    with ExitStack() as opened:
+        one, other = _open(folder, name, opened), _open(other_folder, name, opened)
+        return all(
+            os.pread(one, PIECE_BYTES, at) == os.pread(other, PIECE_BYTES, at) for at in range(0, size, PIECE_BYTES)
+        )
+
+
+def _database_digest(file: int, wal: int | None, page_bytes: int) -> str:
+    """It is remembered, since a database that is only queried is checked again and again."""
+    statuses = [os.fstat(one) for one in (file, wal) if one is not None]
+    key = tuple(number for one in statuses for number in (one.st_dev, one.st_ino, one.st_size, one.st_ctime_ns))
+    is_at_rest = all(one.st_ctime_ns < time.time_ns() - RECENT_NS for one in statuses)
+    digest = _remembered.get(key) or _of(_database_pieces(file, wal, page_bytes))
+    if is_at_rest:
+        if len(_remembered) >= REMEMBERED_MAX:
+            _remembered.clear()
+        _remembered[key] = digest
+    return digest
+
+
+def _of(pieces: Iterator[bytes | bytearray]) -> str:
+    digest = hashlib.sha256()
+    for piece in pieces:
+        digest.update(piece)
     return digest.hexdigest()
 
 

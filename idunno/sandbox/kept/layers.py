@@ -6,14 +6,14 @@ import json
 import os
 import stat
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from idunno.base.os_errors import exists
 from idunno.models.hosted.file_kinds import FileKinds
-from idunno.sandbox.kept.moving import handle, opened_path, status_of
-from idunno.sandbox.kept.names import Bases, joined
+from idunno.sandbox.kept.moving import handle, opened, opened_path, status_of
+from idunno.sandbox.kept.names import Bases, joined, parents_of
 from idunno.sandbox.volumes import trees
 from idunno.sandbox.volumes.layout import FILES, LAYERS, OWN, SUBORDINATE
 
@@ -52,18 +52,6 @@ class Layer(NamedTuple):
     def kinds(self) -> FileKinds:
         return FileKinds(self.working or "", self.home or "", in_container=self.in_container)
 
-    def is_as_shipped(self, path: str, status: os.stat_result) -> bool:
-        """A container gets its own copy of each file that it opens for writing, even if it writes
-        nothing, as SQLite does for a query. That copy has the time of the original."""
-        shipped = next(filter(None, (_status_in(folder, path) for folder in self.lower)), None)
-        return shipped is not None and (shipped.st_size, shipped.st_mtime_ns) == (status.st_size, status.st_mtime_ns)
-
-    def shipped_at(self, path: str) -> Iterator[str]:
-        """The paths of its image's entries at this path, and below it."""
-        for folder in self.lower:
-            if (status := _status_in(folder, path)) is not None and not is_whiteout(status):
-                yield from (joined(path, found.path) for found in trees.walk(f"{folder}/{path}"))
-
 
 def root_in(folder: Path) -> Path | None:
     """Where a process's folder has its layer. Those through which an image was read are empty."""
@@ -93,6 +81,21 @@ def is_opaque(folder: int) -> bool:
     )
 
 
+def shows_original(root: int, path: str) -> bool:
+    """Whether a container sees the entry of its image at this path."""
+    for one in (path, *parents_of(path)):
+        parent, _, name = one.rpartition("/")
+        if status_of(root, joined(parent, WHITEOUT + name)) is not None:
+            return False
+        if (status := status_of(root, one)) is not None:
+            if one == path or not stat.S_ISDIR(status.st_mode):
+                return False
+            with opened(root, one) as folder:
+                if is_opaque(folder):
+                    return False
+    return True
+
+
 def make_transparent(folder: int) -> None:
     """Let the next image's files show in a kept folder."""
     for name in _opaque_attributes(folder):
@@ -104,9 +107,3 @@ def _opaque_attributes(folder: int) -> list[str]:
         return [name for name in os.listxattr(handle(folder)) if name in _OPAQUE_ATTRIBUTES]
     except OSError:  # the file system has none
         return []
-
-
-def _status_in(folder: str, path: str) -> os.stat_result | None:
-    with suppress(FileNotFoundError), opened_path(folder) as top:  # the node may have removed the image since
-        return status_of(top, path)
-    return None

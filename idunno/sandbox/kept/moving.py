@@ -1,5 +1,5 @@
 """Opens and moves entries of folders that an app has written. No link is followed, and folders are
-given by their descriptors. All functions raise OSError."""
+given by their descriptors. A move is synced when its function returns. All raise OSError."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import errno
 import os
 import shutil
 import stat
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -16,11 +16,11 @@ from idunno.sandbox.kept.names import joined, parents_of
 from idunno.sandbox.volumes import trees
 from idunno.sandbox.volumes.layout import UNFINISHED
 
-FILE, FOLDER, SPECIAL = range(3)
-"""A symbolic link counts as a file. Sockets, pipes and whiteouts are special."""
+FILE, FOLDER, LINK, SPECIAL = range(4)
+"""Sockets, pipes and whiteouts are special."""
 _ASIDE: Final = f"{UNFINISHED}-aside"
 _FOLDER: Final = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW
-_NOT_THERE: Final = (FileNotFoundError, NotADirectoryError)
+NOT_THERE: Final = (FileNotFoundError, NotADirectoryError)
 
 
 @contextmanager
@@ -30,6 +30,8 @@ def opened(top: int, path: str, *, like: int | None = None, creates: bool = Fals
     with ExitStack() as stack:
         folder, done = top, ""
         for name in filter(None, path.split("/")):
+            if name == "..":
+                raise OSError(errno.EINVAL, "a path leads out of its folder")
             done = joined(done, name)
             if creates and status_of(folder, name) is None:
                 _make(folder, name, None if like is None else status_of(like, done))
@@ -50,15 +52,18 @@ def handle(folder: int, name: str = "") -> str:
     return f"/proc/self/fd/{folder}/{name}"
 
 
-def entries_of(folder: int) -> dict[str, int]:
-    """The type of each of its entries. This reads no status."""
-    with trees.closing(os.open(".", os.O_RDONLY, dir_fd=folder)) as listed, os.scandir(listed) as entries:
+def entries_of(folder: int, inodes: list[int] | None = None) -> dict[str, int]:
+    """The type of each of its entries, whose `inodes` it adds. This reads no status."""
+    with trees.closing(os.open(".", os.O_RDONLY, dir_fd=folder)) as listed, os.scandir(listed) as scanned:
+        entries = list(scanned)
+        if inodes is not None:
+            inodes += map(os.DirEntry.inode, entries)
         return {entry.name: FILE if entry.is_file(follow_symlinks=False) else _type_of(entry) for entry in entries}
 
 
 def _type_of(entry: os.DirEntry[str]) -> int:
     if entry.is_symlink():
-        return FILE
+        return LINK
     return FOLDER if entry.is_dir(follow_symlinks=False) else SPECIAL
 
 
@@ -68,7 +73,7 @@ def status_of(top: int, path: str) -> os.stat_result | None:
     try:
         with opened(top, parent) as folder:
             return os.lstat(name or ".", dir_fd=folder)
-    except _NOT_THERE:
+    except NOT_THERE:
         return None
 
 
@@ -79,7 +84,7 @@ def remove(top: int, path: str) -> bool:
         with opened(top, parent) as folder:
             is_folder = stat.S_ISDIR(os.lstat(name, dir_fd=folder).st_mode)
             (os.rmdir if is_folder else os.unlink)(name, dir_fd=folder)
-    except _NOT_THERE:
+    except NOT_THERE:
         return True
     except OSError as error:
         if error.errno not in (errno.ENOTEMPTY, errno.EEXIST, errno.EBUSY):
@@ -99,6 +104,40 @@ def move_over(source: int, path: str, target: int, name: str, *, but: Collection
     _Merge(but, replaces=True).run(source, path, target, name)
 
 
+def move_entries(source: int, names: Collection[str], target: int) -> None:
+    """As `move_under`, for some entries of a folder. None of them stays: one that the target has
+    already is left from an interrupted move."""
+    _Merge(entries_of(source).keys() - set(names), replaces=False).run(source, "", target, "")
+    for name in names:
+        remove(source, name)
+
+
+def move_apart(source: int, moves: Iterable[tuple[str, str]], target: int, *, but: Collection[str] = ()) -> None:
+    """As `move_under`, for each path with its new name, the innermost first. What stays of one does
+    not move with its folder, and the folders that it leaves empty go."""
+    staying = list(but)
+    for path, name in moves:
+        if (source, path) != (target, name):
+            move_under(source, path, target, name, but=staying)
+            for folder in (path, *parents_of(path)):
+                if folder and folder not in staying and _is_folder(status_of(source, folder)):
+                    remove(source, folder)
+        if status_of(source, path) is not None:
+            staying.append(path)
+
+
+def copy_in(original: str, target: int, name: str) -> None:
+    """Copy a file over the entry with this name, or make a folder like the original."""
+    if _is_folder(status := os.lstat(original)):
+        _make(target, name, status)
+    else:
+        _copy(original, target, name, more_modes=stat.S_IWUSR)
+
+
+def _is_folder(status: os.stat_result | None) -> bool:
+    return status is not None and stat.S_ISDIR(status.st_mode)
+
+
 class _Merge:
     def __init__(self, staying: Collection[str], *, replaces: bool) -> None:
         self._staying, self._replaces = set(staying), replaces
@@ -112,14 +151,20 @@ class _Merge:
             (source_parent, _, old), (target_parent, _, new) = path.rpartition("/"), name.rpartition("/")
             with opened(source, source_parent) as one, opened(target, target_parent, creates=True) as other:
                 self._move(one, old, path, other, new, is_folder=is_folder)
-        elif is_folder:
+                _sync(other, one)
+        elif is_folder and (path or entries_of(source)):
             with opened(source, path) as one, opened(target, name, creates=True) as other:
                 self._move_entries(one, path, other)
 
     def _move_entries(self, source: int, path: str, target: int) -> None:
         for name, its_type in entries_of(source).items():
-            if (inner := joined(path, name)) not in self._staying:
+            if (inner := joined(path, name)) not in self._staying and not self._is_leftover(name):
                 self._move(source, name, inner, target, name, is_folder=its_type == FOLDER)
+        _sync(target, source)
+
+    def _is_leftover(self, name: str) -> bool:
+        """Of an interrupted move into a volume. The next move between disks uses its name."""
+        return self._replaces and name.startswith(UNFINISHED)
 
     def _move(self, source: int, old: str, path: str, target: int, new: str, *, is_folder: bool) -> None:
         there, may_rename = status_of(target, new), path not in self._partly_staying
@@ -137,7 +182,8 @@ class _Merge:
                 _make(target, new, status_of(source, old))
             with opened(source, old) as one, opened(target, new) as other:
                 self._move_entries(one, path, other)
-            remove(source, old)
+            if may_rename:  # a declared file needs its folder before it exists
+                remove(source, old)
 
 
 def _take_place(source: int, old: str, target: int, new: str) -> None:
@@ -155,34 +201,42 @@ def _rename(source: int, old: str, target: int, new: str) -> None:
     except OSError as error:
         if error.errno != errno.EXDEV:
             raise
-        _move_to_other_disk(source, old, target, new)
+        _copy(handle(source, old), target, new)
+        _delete(source, old)
 
 
-def _move_to_other_disk(source: int, old: str, target: int, new: str) -> None:
+def _copy(original: str, target: int, new: str, more_modes: int = 0) -> None:
     """The new name appears only once all of it is on the disk."""
     _delete(target, UNFINISHED)
-    for found in trees.walk(handle(source, old)):
+    for found in trees.walk(original):
         status, copy = found.status, joined(handle(target, UNFINISHED), found.path)
         if stat.S_ISDIR(status.st_mode):
             os.mkdir(copy, stat.S_IMODE(status.st_mode))
         elif stat.S_ISLNK(status.st_mode):
             os.symlink(os.readlink("", dir_fd=found.descriptor), copy)
         elif stat.S_ISREG(status.st_mode):
-            with trees.closing(os.open(copy, os.O_WRONLY | os.O_CREAT | os.O_EXCL, status.st_mode & 0o777)) as file:
+            mode = status.st_mode & 0o777 | more_modes
+            with trees.closing(os.open(copy, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)) as file:
                 trees.copy_content(found, file)
+                os.utime(file, ns=(status.st_atime_ns, status.st_mtime_ns))
         else:
             continue
         _give_like(copy, status)
     trees.sync_tree(Path(handle(target, UNFINISHED)))
     os.rename(UNFINISHED, new, src_dir_fd=target, dst_dir_fd=target)
-    trees.sync(handle(target))
-    _delete(source, old)
+    _sync(target)
+
+
+def _sync(*folders: int) -> None:
+    for folder in folders:
+        trees.sync(handle(folder))
 
 
 def _make(folder: int, name: str, like: os.stat_result | None) -> None:
     os.mkdir(name, 0o755, dir_fd=folder)
     if like is not None and stat.S_ISDIR(like.st_mode):
         _give_like(handle(folder, name), like)
+    _sync(folder)
 
 
 def _give_like(path: str, like: os.stat_result) -> None:

@@ -6,7 +6,7 @@ file whose name a declared path has, or once had, is stored below `_kept`.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Final, NamedTuple
 
 from idunno.formats.volume_copies import DELETED_FILE, PLACES_FILE
@@ -16,6 +16,8 @@ WORKING: Final = "_working"
 """Only below KEPT."""
 RESERVED: Final = frozenset((HOME, ROOT, KEPT, PLACES_FILE, DELETED_FILE))
 """In a volume's top folder."""
+SOURCES: Final = ("", HOME, ROOT, *(f"{KEPT}/{tag}" for tag in (WORKING, HOME, ROOT)))
+"""The folders of a volume that stand for a base."""
 
 
 class Bases(NamedTuple):
@@ -30,7 +32,7 @@ class Bases(NamedTuple):
         tag, rest = next((tag, rest) for tag, base in self._tagged() if (rest := below(path, base)) is not None)
         name = rest if tag == WORKING else joined(tag, rest)
         is_taken = tag == WORKING and rest.partition("/")[0] in RESERVED
-        return joined(KEPT, tag, rest) if is_taken or any(below(name, one) is not None for one in places) else name
+        return joined(KEPT, tag, rest) if is_taken or is_within(name, places) else name
 
     def path_of(self, name: str) -> str | None:
         """None: this layer has no such place."""
@@ -58,9 +60,10 @@ class Bases(NamedTuple):
         paths += [] if self.working is None else [joined(self.working, name) for name in RESERVED]
         return [(path, self.name_of(path, places)) for path in sorted({one for one in paths if one is not None})[::-1]]
 
-    def _tagged(self) -> Iterator[tuple[str, str]]:
+    def _tagged(self) -> list[tuple[str, str]]:
+        """The innermost first."""
         bases = {WORKING: self.working, HOME: self.home, ROOT: "" if self.in_container else None}
-        return ((tag, base) for tag, base in bases.items() if base is not None)
+        return sorted(((tag, base) for tag, base in bases.items() if base is not None), key=lambda one: -len(one[1]))
 
 
 def joined(*parts: str) -> str:
@@ -78,3 +81,16 @@ def parents_of(path: str) -> Iterator[str]:
     """The innermost first, and without the root."""
     while path := path.rpartition("/")[0]:
         yield path
+
+
+def is_within(path: str, folders: Collection[str]) -> bool:
+    """Whether it is one of these, or lies below one."""
+    return bool(folders) and any(one in folders for one in (path, *parents_of(path)))
+
+
+def by_folder(paths: Iterable[str]) -> dict[str, set[str]]:
+    names: dict[str, set[str]] = {}
+    for path in paths:
+        folder, _, name = path.rpartition("/")
+        names.setdefault(folder, set()).add(name)
+    return names

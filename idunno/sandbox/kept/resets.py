@@ -36,8 +36,9 @@ class AppChanges:
                 self._places |= {plain(name_of(path)): (lent.root, path) for path in paths}
                 if folder and not (kept.files or kept.folders):
                     self._folders.add(plain(name_of(folder)))
-            lent.list_deletions(volume / FILES)
-        self._deleted = set(map(plain, deleted.read(volume / FILES)))
+        self._deleted = set(
+            map(plain, deleted.read(volume / FILES) if lent is None else lent.deletions(volume / FILES))
+        )
         self._folders = _with_parents(self._folders) | _with_parents({_folder_of(name) for name in self._places})
 
     def has_home(self) -> bool:

@@ -53,7 +53,9 @@ def tidy(folder: Path, loaded_ns: int, foreign: Sequence[str]) -> list[Path]:
     if (root := root_in(folder)) is None:
         files.mkdir()
     elif root != files:
-        taking.resolve_given(Survey(folder, Loan(""), loaded_ns=loaded_ns), folder, root)
+        survey = Survey(folder, Loan(""), loaded_ns=loaded_ns)
+        taking.settle(survey, folder)
+        taking.copy_borrowed(survey.borrowed, root)
         root.rename(files)
     others = [path for path in folder.iterdir() if path != files and is_dir(path)]
     return [*others, *(files / name for name in foreign if os.path.lexists(files / name))]

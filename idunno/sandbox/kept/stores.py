@@ -46,6 +46,8 @@ _LAYOUTS: Final = (
     _Layout(("appendonlydir",), r"appendonlydir|dump\.rdb"),  # Redis
     _Layout((".git",), r"\.git"),
 )
+JOURNALS: Final = ("-wal", "-journal")
+"""Those of SQLite."""
 _COMPANIONS: Final = {
     "-wal": ("",),  # SQLite
     "-journal": ("",),
@@ -74,6 +76,16 @@ def is_store_data(name: str, names: Collection[str]) -> bool:
         layout.logs and re.fullmatch(layout.logs, name) and all(marker in names for marker in layout.markers)
         for layout in _LAYOUTS
     )
+
+
+def is_backup(name: str, names: Collection[str]) -> bool:
+    """Whether it is the copy of its index that dbm.dumb makes, also after mere reads."""
+    return name.endswith(".bak") and all(name.removesuffix(".bak") + suffix in names for suffix in (".dir", ".dat"))
+
+
+def without_journal(name: str) -> str:
+    """The name of the database, if it is that of SQLite's journal."""
+    return next((name.removesuffix(ending) for ending in JOURNALS if name.endswith(ending)), name)
 
 
 def _companions_of(name: str, present: set[str]) -> set[str]:

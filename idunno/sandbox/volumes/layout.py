@@ -22,6 +22,9 @@ RELEASED: Final = "released"
 FIXED_PATHS: Final = "fixed-paths"
 """Exists if the app's resolved paths have no epoch (real_paths.py). A folder that 0.6.0 has made
 lacks it: its app may compare them with those that it has stored."""
+PARTIAL_STORES: Final = "partial-stores"
+"""Exists from the takeover of a set of 0.8.0 until the end of the next process. Such a set lacks
+the shipped parts of its stores, so those must not be hidden (sandbox/kept/lending.py)."""
 WHOLE: Final = "/.idunno-volume"
 """In a container: where the links to its volume lead."""
 SANDBOXES: Final = "sandboxes"

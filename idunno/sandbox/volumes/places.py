@@ -227,8 +227,11 @@ def stored_at(top: Path, paths: Sequence[str]) -> list[str]:
 
 
 def recorded_places(top: Path) -> set[str]:
-    """The names of its declared paths, also of those that are unset by now."""
-    return set(_read(top / PLACES_FILE)[0].values())
+    """The names of its declared paths, also of those that are unset by now. SQLite keeps the
+    journal of a declared file beside that file's place, so those names are among them."""
+    places = set(filter(trees.is_name, _read(top / PLACES_FILE)[0].values()))
+    files = [name for name in places if not is_real_folder(top / name)]
+    return places.union(name + ending for name in files for ending in (*SQLITE_JOURNALS, "-shm"))
 
 
 def copy_record(source: Path, target: Path) -> None:
@@ -275,10 +278,8 @@ def _read(record: Path) -> tuple[dict[str, str], dict[str, str]]:
     """The place of each spelling, and the fingerprint of each place's last original, with its
     offered downloads under `PLACE/`. Without a
     valid record, each path has its default place, and keeps the files there."""
-    if os_errors.is_symlink(record) or not os_errors.is_file(record) or record.stat().st_size > RECORD_BYTES_MAX:
-        return {}, {}
     try:
-        known, originals = json.loads(record.read_bytes())
+        known, originals = json.loads(trees.read_record(record, RECORD_BYTES_MAX))
         return {spelling: str(place) for spelling, place in known.items()}, dict(originals)
     except (ValueError, TypeError, AttributeError, RecursionError):
         return {}, {}

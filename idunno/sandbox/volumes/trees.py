@@ -39,9 +39,13 @@ def walk(top: str | Path) -> Iterator[Found]:
         yield from _walk(Found("", os.fstat(descriptor), descriptor))
 
 
-def _walk(found: Found) -> Iterator[Found]:
-    if found.path.count("/") > DEPTH_MAX or len(os.fsencode(found.path)) > PATH_BYTES_MAX:
+def check_depth(path: str) -> None:
+    if path.count("/") > DEPTH_MAX or len(os.fsencode(path)) > PATH_BYTES_MAX:
         raise OSError(errno.ENAMETOOLONG, "its folders are nested too deeply")
+
+
+def _walk(found: Found) -> Iterator[Found]:
+    check_depth(found.path)
     yield found
     if not stat.S_ISDIR(found.status.st_mode):
         return
@@ -125,13 +129,29 @@ def sync(path: str | Path) -> None:
         os.fsync(descriptor)
 
 
+def is_name(name: object) -> bool:
+    """Whether a path that an app could have written stays below its folder."""
+    return isinstance(name, str) and "\0" not in name and {"", ".", ".."}.isdisjoint(name.split("/"))
+
+
+def read_record(path: Path, bytes_max: int) -> bytes:
+    """Nothing if it is missing, too large, or no regular file."""
+    with suppress(FileNotFoundError), closing(os.open(path, os.O_PATH | os.O_NOFOLLOW)) as descriptor:
+        found = Found("", os.fstat(descriptor), descriptor)
+        if stat.S_ISREG(found.status.st_mode) and found.status.st_size <= bytes_max:
+            with open(open_to_read(found), "rb") as file:
+                return file.read(found.status.st_size)
+    return b""
+
+
 def write_atomically(path: Path, text: str) -> None:
     new = path.with_name(f"{path.name}.new")
     with suppress(FileNotFoundError):
         new.unlink()
     with new.open("x", encoding="utf-8") as file:
         file.write(text)
-    sync(new)
+        file.flush()
+        os.fsync(file.fileno())
     new.replace(path)
     sync(path.parent)
 

@@ -1,6 +1,8 @@
 # What a model's code can write in its own folder, in real sandboxed processes.
 from __future__ import annotations
 
+import contextlib
+import sqlite3
 from types import SimpleNamespace
 
 import numpy
@@ -32,10 +34,13 @@ assert (here / "logs/app.log").read_text() == "old new"
 sqlite3.connect("app.db").execute("create table rows (x)")
 assert len(Path("weights").read_bytes()) == 100_000
 assert all(path.is_dir() or path.lstat().st_nlink == 1 for path in here.rglob("*"))
-for change in (lambda: open("weights", "a"), lambda: os.link(os.path.realpath("weights"), "mine")):
+for change in (lambda: open(os.path.realpath("weights"), "a"), lambda: os.link(os.path.realpath("weights"), "mine")):
     with contextlib.suppress(OSError):
         change()
         raise AssertionError("the cache can be changed")
+with open("weights", "a") as appended:
+    appended.write("x")
+assert len(Path("weights").read_bytes()) == 100_001
 """
 
 
@@ -67,6 +72,12 @@ async def test_each_process_writes_into_its_own_copy_which_ends_with_it(load, tm
     await load(WRITES)
     assert (tmp_path / "cache/logs/app.log").read_text() == "old"
     assert not list((tmp_path / "node/sandboxes").iterdir())
+
+
+async def test_a_database_beyond_the_budget_is_writable(load, tmp_path):
+    with contextlib.closing(sqlite3.connect(tmp_path / "cache/large")) as database:
+        database.executescript("create table rows as select zeroblob(100000)")
+    await load("sqlite3.connect('large').executescript('delete from rows'); assert os.path.islink('weights')")
 
 
 async def test_a_stored_version_keeps_its_read_only_folder(load):
