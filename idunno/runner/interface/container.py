@@ -23,11 +23,17 @@ class AppContainer(Protocol):
     """Why its start has failed, whether or not it still runs; "" if no reason is known."""
 
     def start(
-        self, variables: Mapping[str, str], settings: Container, own_ports: Sequence[int] = (), threads: int = 0
+        self,
+        variables: Mapping[str, str],
+        settings: Container,
+        own_ports: Sequence[int] = (),
+        threads: int = 0,
+        *,
+        migrates: bool = True,
     ) -> None:
         """Start it, once. `variables` override the image's. The app may listen at `own_ports`. At
         other granted ports, its localhost leads to the machine's. `threads`: the default of its
-        libraries; 0: their own. Raises ModelFailed."""
+        libraries; 0: their own. `migrates`: as in Setup. Raises ModelFailed."""
 
     def listening(self) -> list[tuple[str, int]]:
         """The addresses at which its TCP servers can be reached now."""

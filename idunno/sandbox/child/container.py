@@ -78,6 +78,7 @@ class Start(NamedTuple):
     shm_bytes: int = 0
     caller: Sequence[Any] = ()  # its link_advice.Caller
     threads: int = 0
+    migrates: bool = True
 
 
 class Started(NamedTuple):
@@ -104,10 +105,18 @@ class SupervisedContainer:
         self._responses = queue.SimpleQueue[bool]()
 
     def start(
-        self, variables: Mapping[str, str], settings: Container, own_ports: Sequence[int] = (), threads: int = 0
+        self,
+        variables: Mapping[str, str],
+        settings: Container,
+        own_ports: Sequence[int] = (),
+        threads: int = 0,
+        *,
+        migrates: bool = True,
     ) -> None:
         of_compose = settings.stop_signal, settings.has_init, settings.shm_bytes
-        start = Start(dict(variables), settings.command, list(own_ports), *of_compose, link_advice.current, threads)
+        start = Start(
+            dict(variables), settings.command, list(own_ports), *of_compose, link_advice.current, threads, migrates
+        )
         send(self._link, start)
         line = self._receive()
         started = Started(*json.loads(line)) if line else Started("its supervisor has ended")

@@ -28,7 +28,7 @@ from idunno.sandbox.cards.plan import CardPlan
 from idunno.sandbox.child.container import CARDS, ContainerPlan, Start, Started, helper_command, send
 from idunno.sandbox.child.container_usage import UsageFile
 from idunno.sandbox.containers import creation, stopping
-from idunno.sandbox.containers.enclosure import Enclosure
+from idunno.sandbox.containers.enclosure import HOME, Enclosure
 from idunno.sandbox.containers.execution import CommandServer
 from idunno.sandbox.containers.links import Links
 from idunno.sandbox.containers.network import DNS_PORT, Network, link_address
@@ -143,7 +143,8 @@ class Supervisor:
         variables = container_defaults(self._variable_names(start), start.threads, os.cpu_count() or 1)
         variables |= start.variables
         options = creation.run_options(enclosure, variables, command, has_ports=has_ports, linked=linked)
-        self._hooks = MountedHooks(enclosure, self._image.layers)
+        layers, hooks = map(enclosure.path, self._image.layers if start.migrates else ()), f"{HOME}/migrations"
+        self._hooks = MountedHooks(layers, enclosure.path(hooks), hooks, enclosure.users.root_id)
         options += [f"--shm-size={self._plan.memory_bytes}", *self._hooks.options]
         if start.shm_bytes > self._plan.memory_bytes:
             refusals_file.warn(self._plan.own, _less_shared_memory(start.shm_bytes, self._plan.memory_bytes))

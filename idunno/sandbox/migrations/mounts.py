@@ -13,7 +13,6 @@ from itertools import islice
 from pathlib import Path, PurePosixPath
 from typing import Final
 
-from idunno.sandbox.containers.enclosure import HOME, Enclosure
 from idunno.sandbox.migrations.in_container import FAILURES, REASON_BYTES_MAX, SETTLED
 
 FOLDERS_MAX: Final = 5_000
@@ -21,7 +20,6 @@ ENTRIES_MAX: Final = 2_000
 """Of one folder. A larger one has data."""
 PACKAGE: Final = "idunno_migrations"
 _TARGET: Final = "/.idunno-migrations"
-_SOURCE: Final = f"{HOME}/migrations"
 _MODULES: Final = (
     *(f"migrations/{name}.py" for name in ("__init__", "copies", "databases", "hooks", "in_container", "migrating")),
     "child/after_import.py",
@@ -91,20 +89,20 @@ def _is_folder(start: str, path: str) -> bool:
 
 
 class MountedHooks:
-    """Those of one container, not yet created. `layers`: as in ImageSettings. Raises OSError."""
+    """Those of one container, not yet created. `layers`: its image's. `folder`: a new one for the
+    hooks, which Podman sees as `source`. `root_id`: the container's root. Raises OSError."""
 
-    def __init__(self, enclosure: Enclosure, layers: Iterable[str]) -> None:
+    def __init__(self, layers: Iterable[Path], folder: Path, source: str, root_id: int) -> None:
         self.options: list[str] = []
         """Of `podman create`."""
         self._failures: int | None = None
-        if sites := sites_with_hooks(map(enclosure.path, layers)):
-            folder, root_id = enclosure.path(_SOURCE), enclosure.users.root_id
+        if sites := sites_with_hooks(layers):
             write_hooks(folder, _TARGET)
             for path in (folder, *folder.rglob("*")):
                 os.chown(path, root_id, root_id)
             self._failures = os.open(folder / FAILURES, os.O_RDWR)
-            files = (f"--volume={_SOURCE}/{PACKAGE}.pth:{site}/{PACKAGE}.pth" for site in sites)
-            self.options = [f"--volume={_SOURCE}:{_TARGET}", *files]
+            files = (f"--volume={source}/{PACKAGE}.pth:{site}/{PACKAGE}.pth" for site in sites)
+            self.options = [f"--volume={source}:{_TARGET}", *files]
 
     def report_failure(self, report: Callable[[str], None]) -> None:
         """Wait for a migration to fail, which may be never."""
