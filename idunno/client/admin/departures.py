@@ -10,7 +10,7 @@ from idunno.base.errors import Conflict
 from idunno.base.text import escaped, some_of
 from idunno.client.connection.base import Base, Deadline
 from idunno.coordinator.api import STATUS, Member, Status
-from idunno.features.discarded.api import UNKEPT_DATA
+from idunno.features.discarded.api import ANY_NODE, UNKEPT_DATA
 from idunno.features.discarded.client.settling import settle_node
 from idunno.features.volumes.api import VolumeInfo
 from idunno.features.volumes.client import volumes_of
@@ -26,7 +26,7 @@ async def confirm_leaving(client: Base, node: str, members: Sequence[Member], *,
     settled = await settle_node(client, node)  # an app may get a volume, which moves too
     if yes:
         return
-    names = _names(node, members)
+    names = {ANY_NODE, *_names(node, members)}
     apps = [model for model, one in settled.items() if names & {*one.unchecked, *(data.node for data in one.unkept)}]
     effects = [_deletion(apps)] if apps else []
     if moved := [one.model for one in await _held(client, node, members) if await warn_of_paths(client, one.model)]:

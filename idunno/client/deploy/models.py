@@ -375,7 +375,7 @@ class Models(Base):
         owner = await owner_of(self, model)
         await confirm_promotion(self, model, yes=yes or percent == 0)
         async with keeping_files(self, model, deadline) as settled:
-            confirm_ending(self, model, settled, yes=yes or percent < 100)
+            await confirm_ending(self, model, settled, yes=yes or percent < 100)
             info = await self._call(PROMOTE, PromoteVersion(model, percent, new_request()), deadline)
             async with reporting_kills(self, model, log.warning, deadline):
                 info = await until_deployed(self, info, deadline, None)

@@ -105,7 +105,7 @@ async def _settle(client: Base, request: DeployRequest, listener: Listener) -> S
     """Later steps depend on a volume, and nobody waits through a build for a prompt."""
     settled = await settle_files(client, request.model)
     with listener.pausing():
-        confirm_ending(client, request.model, settled, yes=request.yes or request.rollout.is_trial)
+        await confirm_ending(client, request.model, settled, yes=request.yes or request.rollout.is_trial)
     return settled
 
 

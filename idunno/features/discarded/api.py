@@ -12,6 +12,9 @@ from idunno.wire.calls import Empty, Method, Role
 
 UNKEPT_DATA: Final = "unkept-data"
 """The kind of problem for data that only a process or a set has."""
+STORED_NO_VOLUME: Final = "no-volume"
+"""The kind with which a node of 0.8.0 reports a database that is not kept."""
+ANY_NODE: Final = "*"
 
 
 class AskSets(msgspec.Struct, frozen=True):
@@ -55,7 +58,7 @@ class Settled(msgspec.Struct, frozen=True):
     has_volume: bool = False
     may_gain_volume: bool = False  # it has none, and would get one for its first data
     unkept: list[UnkeptData] = []
-    unchecked: list[str] = []  # the nodes with a process that they have not checked
+    unchecked: list[str] = []  # the nodes with a process that they have not checked, or ANY_NODE
 
 
 DISCARDED: Final = Method("discarded.list", AskSets, DiscardedReport, Role.USER, provisional=True)

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from idunno.base.text import sentence
 from idunno.coordinator.api import Attention
-from idunno.features.discarded.api import UNKEPT_DATA
+from idunno.features.discarded.api import STORED_NO_VOLUME, UNKEPT_DATA
 from idunno.features.doctor.core.findings import RENEW_DAYS, RENEW_STEP
 from idunno.models.hosted.devices import UNOPENED
 
@@ -22,6 +22,7 @@ REPORTED_KINDS: Final = frozenset(
         "gpu-unused",
         "state-lost",
         UNKEPT_DATA,
+        STORED_NO_VOLUME,
         "data-lost",
         "drift",
         "certificate",

@@ -88,7 +88,7 @@ def test_the_rows_of_a_stateless_app_are_a_problem_until_they_are_saved(app, clu
     notes = app.add(1)
     (problem,) = until(lambda: problems(cluster), "the problem")
     assert (problem["kind"], problem["command"]) == ("unkept-data", f"idunno config {app.name} --ephemeral")
-    assert "wal.db" in problem["why"]
+    assert "wal.db" not in problem["why"]
     with pytest.raises(CommandFailed, match="--yes"):  # the files would go with the node
         cluster.command("leave", problem["node"])
     assert "wal.db" in cluster.json("undeploy", app.name, "--dry-run")["files"]

@@ -11,7 +11,8 @@ from idunno.base.errors import IdunnoError
 from idunno.base.text import escaped, some_of
 from idunno.client.connection.base import Base, Deadline, log
 from idunno.client.serving.first_load import until_loaded
-from idunno.features.discarded.api import NODE_APPS, SETTLE_FILES, ByNode, Settled
+from idunno.coordinator.api import STATUS, Status
+from idunno.features.discarded.api import ANY_NODE, NODE_APPS, SETTLE_FILES, STORED_NO_VOLUME, ByNode, Settled
 from idunno.scheduler.api.calls import GET_MODEL, ByModel, GetModel
 
 SETTLE_S: Final = 60.0
@@ -25,7 +26,7 @@ async def settle_files(client: Base, model: str) -> Settled:
         return await client.session.call(SETTLE_FILES, ByModel(model), timeout_s=_left_s(client))
     except IdunnoError as error:
         log.debug("the files of %s are not settled: %s", model, error)
-        return Settled()
+        return Settled(unchecked=[ANY_NODE])
 
 
 async def settle_node(client: Base, node: str = "") -> dict[str, Settled]:
@@ -48,12 +49,20 @@ def _left_s(client: Base) -> float:
     return min(SETTLE_S, client._deadline(SETTLE_S).total_s)
 
 
-def confirm_ending(client: Base, model: str, settled: Settled, *, yes: bool) -> None:
+async def confirm_ending(client: Base, model: str, settled: Settled, *, yes: bool) -> None:
     """Before another version replaces the model's processes. Raises Conflict."""
     if refused := next((one for one in settled.unkept if one.refusal), None):
         files = escaped(some_of(refused.files)) or "its files"
         action = f"start {model} without its changes to {files}, which cannot be kept yet ({refused.refusal})"
         client._confirm(action, yes=yes)
+    elif settled.unchecked and not yes and await _has_database_on_older_node(client, model):
+        action = f"start {model} without the new rows of its database, which a node of 0.8.0 cannot keep"
+        client._confirm(f"{action} (see `idunno docs upgrade`)", yes=False)
+
+
+async def _has_database_on_older_node(client: Base, model: str) -> bool:
+    problems = (await client._call(STATUS, Status(every_problem=True))).attention
+    return any((one.kind, one.model) == (STORED_NO_VOLUME, model) for one in problems)
 
 
 async def await_last_writes(client: Base, model: str, before: Settled, deadline: Deadline) -> None:

@@ -1,4 +1,7 @@
-"""Finds the data that only a process or a set has, and makes problems of it for `idunno status`."""
+"""Finds the data that only a process or a set has, and makes problems of it for `idunno status`.
+
+A problem names no file: such a name may be a user's data, and notifications leave the cluster.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from idunno.coordinator.api import Attention
 from idunno.coordinator.state_machine.machine_state import MachineState, is_stateful
 from idunno.coordinator.state_machine.schema.records import counts_of
 from idunno.features.discarded.api import UNKEPT_DATA
-from idunno.models.hosted.volumes import DISCARDED_DAYS, KEEPS_SINCE, listed
+from idunno.models.hosted.volumes import DISCARDED_DAYS, KEEPS_SINCE
 from idunno.worker.discarded.records import SetRecord, has_deployment, version_of
 from idunno.worker.discarded.sets import DiscardedSets
 
@@ -57,7 +60,7 @@ def problems(machine: MachineState, sets: DiscardedSets, node: str, now_ms: int)
                 yield _loss(record, node)
         elif is_unkept(machine, record):
             why = (
-                f"A process of version {record.version} has ended with changes to {_files(record)}. They are on one "
+                f"A process of version {record.version} has ended with changed files. They are on one "
                 f"disk, for up to {DISCARDED_DAYS} days: save them, and see `idunno docs volumes` to put them back."
             )
             yield _problem(record, node, why, f"idunno volume get {record.model} rescued --discarded")
@@ -69,7 +72,7 @@ def _is_minor_stored_set(machine: MachineState, record: SetRecord) -> bool:
 
 
 def _of_process(machine: MachineState, record: SetRecord, node: str) -> Attention:
-    model, written = record.model, f"Version {record.version} has changed {_files(record)}"
+    model, written = record.model, f"Version {record.version} has changed files"
     if refusal := refusal_of(machine, record):
         is_old = machine.roster.machine_version < KEEPS_SINCE
         why = sentence(f"{written}, which cannot be kept yet: {refusal}")
@@ -83,14 +86,9 @@ def _of_process(machine: MachineState, record: SetRecord, node: str) -> Attentio
 
 def _loss(record: SetRecord, node: str) -> Attention:
     """Without it, the deletion of a set would look like the solution of its problem."""
-    why = f"The changes of version {record.version} to {_files(record)} are deleted, because {record.not_kept}."
+    why = f"The files that version {record.version} has changed are deleted, because {record.not_kept}."
     title, command = f"{record.model} has lost data on {node}", f"idunno models {record.model}"
     return Attention("soon", title, why, command, node, record.model, kind="data-lost")
-
-
-def _files(record: SetRecord) -> str:
-    """Not every owner may see what a version with secrets has written."""
-    return "some files" if record.guarded_by or not record.files else listed(record.files)
 
 
 def _problem(record: SetRecord, node: str, why: str, command: str) -> Attention:

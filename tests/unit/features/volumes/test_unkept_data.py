@@ -12,7 +12,7 @@ from idunno.client.connection.base import Base
 from idunno.coordinator.api import STATUS, Attention
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.features.discarded.api import NODE_APPS, SETTLE_FILES, UNKEPT_DATA, NodeApps, Settled, UnkeptData
-from idunno.features.discarded.client.settling import confirm_ending, keeping_files
+from idunno.features.discarded.client.settling import confirm_ending, keeping_files, settle_files
 from idunno.features.discarded.service.settling import OWN_SETTLE, settle
 from idunno.features.discarded.service.survey import Inventory
 from idunno.features.discarded.service.unkept import LOST_MS, problems
@@ -74,8 +74,8 @@ def test_the_data_of_a_stateless_app_is_a_problem_until_it_is_ephemeral():
     record = written(world, why_not_taken="it is stateless")
     of_process, of_set = listed(world, [record], [record])
     assert (of_process.command, of_process.key) == ("idunno config m --ephemeral", of_set.key)
-    assert "a.db" in of_process.why
-    assert "a.db" not in listed(world, [replace(record, guarded_by="alice")])[0].why
+    (loss,) = listed(world, ended=[replace(record, is_gone=True, not_kept="of its age", gone_ms=world.machine.now_ms)])
+    assert "a.db" not in repr([of_process, of_set, loss])
     world.do(change(ephemeral=True))
     assert not listed(world, [record], [record])
 
@@ -126,12 +126,27 @@ async def test_a_name_that_cannot_gain_a_volume_is_settled_only_once(response):
     assert client.session.call.call_count == 1
 
 
-def test_a_deploy_needs_a_confirmation_only_for_data_that_should_be_kept():
+async def test_a_deploy_needs_a_confirmation_only_for_data_that_should_be_kept():
     client, refused = client_with({}), Settled(unkept=[UnkeptData("n1", ["a.db"], "the refusal")])
     with pytest.raises(Conflict, match=r"a\.db.*the refusal"):
-        confirm_ending(client, "m", refused, yes=False)
-    confirm_ending(client, "m", refused, yes=True)
-    confirm_ending(client, "m", Settled(unkept=[UnkeptData("n1", ["a.db"])]), yes=False)
+        await confirm_ending(client, "m", refused, yes=False)
+    await confirm_ending(client, "m", refused, yes=True)
+    await confirm_ending(client, "m", Settled(unkept=[UnkeptData("n1", ["a.db"])]), yes=False)
+
+
+@pytest.mark.parametrize("response", [Settled(unchecked=["n1"]), Incompatible("an older node")])
+async def test_a_deploy_needs_a_confirmation_for_a_database_that_an_older_node_reports(response):
+    status = Mock(attention=[Attention("soon", "", "", "", model="m", kind="no-volume")])
+    client = client_with({SETTLE_FILES.name: response, STATUS.name: status})
+    await confirm_ending(client, "other", await settle_files(client, "other"), yes=False)
+    with pytest.raises(Conflict):
+        await confirm_ending(client, "m", await settle_files(client, "m"), yes=False)
+
+
+async def test_a_node_whose_apps_could_not_be_checked_leaves_only_after_a_confirmation():
+    responses = {NODE_APPS.name: NodeApps(["m"]), SETTLE_FILES.name: Incompatible(""), VOLUMES.name: VolumeList([])}
+    with pytest.raises(Conflict):
+        await confirm_leaving(client_with(responses), "id1", MEMBERS, yes=False)
 
 
 @pytest.mark.parametrize("settled", [lambda n: Settled(unkept=[UnkeptData(n)]), lambda n: Settled(unchecked=[n])])
