@@ -82,6 +82,7 @@ class Load(msgspec.Struct, frozen=True, tag="load"):
     timeouts: TimeoutSettings = NO_TIMEOUTS
     is_checked: bool = False  # the version serves only if it gives its deployer's expected outputs
     is_of_first_release: bool = False  # if it also has no signature (runner/signatures/stored_images.py)
+    migrates: bool = True  # as in Setup
 
     @property
     def may_write(self) -> bool:

@@ -58,6 +58,7 @@ def load_model(
     hosts: tuple[str, ...] = (),
     health: str = "",
     variables: Mapping[str, str] | None = None,
+    migrates: bool = True,
     needs_saved_releases: bool = False,
 ) -> BatchedModel:
     """`signature`: the stored one; None builds it. `on_parts`: only in a model's own process, where
@@ -86,6 +87,7 @@ def load_model(
         hosts,
         health,
         variables or {},
+        migrates,
     )
     if signature is not None or not model_kind.runs_code:
         return BatchedModel(*_load(model_kind, setup, on_parts))

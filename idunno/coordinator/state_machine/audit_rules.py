@@ -295,6 +295,7 @@ RULES: Final[dict[type[Any], Rule]] = {
     ),
     SetConfig: _set_config,
     volumes.KeepFiles: _keep_files,
+    volumes.CreateVolume: _plain("model.keep-files", "{c.model}", "for an upload"),
     volumes.MoveVolume: _move_volume,
     volumes.RestoreVolume: _plain("model.restore-volume", "{c.model}", "from copy {c.copy}"),
     volumes.ReplaceFiles: _replace_files,

@@ -232,6 +232,7 @@ def _check_model(
     | c.SetRule
     | c.SetReference
     | SetConfig
+    | volumes.CreateVolume
     | volumes.MoveVolume
     | volumes.RestoreVolume
     | volumes.ReplaceFiles
@@ -413,6 +414,7 @@ RULES: Final[dict[type[Any], tuple[Role, Check | None]]] = {
     volumes.ReportVolume: (Role.NODE, None),
     volumes.AnswerMove: (Role.NODE, None),
     volumes.ReleaseVolume: (Role.NODE, None),
+    volumes.CreateVolume: (Role.USER, _check_model),
     volumes.MoveVolume: (Role.USER, _check_model),
     volumes.RestoreVolume: (Role.USER, _check_model),
     volumes.ReplaceFiles: (Role.USER, _check_model),

@@ -220,6 +220,30 @@ def _keep_files(machine: MachineState, command: v.KeepFiles, caller: Caller) -> 
     return Done()
 
 
+def check_creation(machine: MachineState, model: str) -> NodeId:
+    """Returns the worker that would hold a name's first volume. Raises NotFound, Conflict."""
+    serving = machine.registry.get(model)
+    machine.roster.require_version(KEEPS_SINCE, "giving files to an app without a path of `--volume`")
+    machine.registry.check_not_stopped(model)
+    _check_writer(machine, model, serving.version)
+    _check_first_use(machine, model)
+    if (node := _first_worker(machine, model)) is None:
+        raise Conflict(f"{model} has no worker that could hold its files: see `idunno models {model}`")
+    return node
+
+
+def _create(machine: MachineState, command: v.CreateVolume, caller: Caller) -> Done:
+    model = command.model
+    if machine.volumes.find(model) is not None:
+        return Done(changed=False)
+    node = check_creation(machine, model)
+    volume = VolumeRecord(model, machine.volumes.new_id(machine.now_ms), keeps=True)
+    machine.volumes.put(_next_epoch(machine, volume, node, 0))
+    _mark_versions(machine, model)
+    _start_again(machine, model)
+    return Done()
+
+
 def _check_volume_is_free(machine: MachineState, model: str, node: NodeId) -> None:
     """Raises Conflict."""
     volume = machine.volumes.find(model)
@@ -467,6 +491,7 @@ def remove_volume(machine: MachineState, volume: VolumeRecord) -> None:
 
 HANDLERS: Final[Handlers] = {
     v.KeepFiles: _keep_files,
+    v.CreateVolume: _create,
     v.OpenVolume: _open,
     v.ReportVolume: _report,
     v.RecordCopy: _record_copy,

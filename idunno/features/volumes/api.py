@@ -100,6 +100,7 @@ class Restore(msgspec.Struct, frozen=True):
 class Layout(msgspec.Struct, frozen=True):
     places: list[str]  # of the volume's paths, as in the folder of `volume get`
     filled: list[str] = []  # the paths that have had their first fill, also if they are unset now
+    first_limit: int = 0  # bytes, of the volume that an upload would create; 0: the name has one
 
 
 class Put(msgspec.Struct, frozen=True):

@@ -79,6 +79,8 @@ class Setup:
     """The health path of a web app."""
     variables: Mapping[str, str] = field(default_factory=dict, repr=False)
     """The variables and secrets for a container. Other models have theirs in `os.environ`."""
+    migrates: bool = True
+    """Whether the load of a web app migrates Django's SQLite files."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from idunno.base.errors import ModelFailed
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.kinds.run_files import RunFiles
 from idunno.runtimes.web.common.host_check import check_hosts
 from idunno.runtimes.web.common.route import documented_fields, fetch, no_such_route, predictor_of
 from idunno.runtimes.web.host import Host
 from idunno.runtimes.web.starting import start_app
+from idunno.sandbox.migrations.hooks import Hooks
 
 WRONG_HOST: Final = (400, 403, 404, 421)
 """The statuses with which frameworks reject a Host header."""
@@ -22,6 +24,8 @@ def load(setup: Setup) -> Predictor:
         from idunno.sandbox.child.container import current
 
         return load_container(setup, launch.container, current())
+    if setup.migrates:
+        Hooks(ModelFailed).install()
     host = start_app(setup.folder, launch)
     warnings: list[str] = []
     try:

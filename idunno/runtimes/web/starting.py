@@ -20,7 +20,6 @@ from idunno.runtimes.web.run_calls import RunCalls
 from idunno.runtimes.web.serving import Serving, new_loop
 from idunno.runtimes.web.stored_apps import start_stored
 from idunno.sandbox.child.after_import import Patches, after_import
-from idunno.sandbox.migrations.hooks import Hooks
 
 THREAD_CHECK_S: Final = 0.05
 _HOW_TO_START: Final = (
@@ -36,7 +35,6 @@ _NO_GREEN_THREADS: Final[Patches] = {
 
 def start_app(folder: Path, launch: Launch) -> Host:
     """Raises ModelFailed, and whatever the app's code raises."""
-    Hooks(ModelFailed).install()
     if launch.start is None:
         return start_stored(folder, launch)
     serving = Serving(folder, RunFiles.in_folder(folder).toml.threads)

@@ -194,7 +194,10 @@ class ProcessStarter:
         settings, folder = spec.settings, self._local_path(self._version.files.folder)
         request = Load(folder, self._assignment.runtime, process.threads, self._version.signature, check_batching)
         request = replace(
-            request, is_checked=self._assignment.awaits_example, is_of_first_release=self._is_of_first_release
+            request,
+            is_checked=self._assignment.awaits_example,
+            is_of_first_release=self._is_of_first_release,
+            migrates=self._assignment.migrates,
         )
         is_writable = is_writable or (settings.has_volume and not spec.image)  # for its links and kept files
         role = ProcessRole(*self._key, is_private, is_writable, settings)

@@ -64,6 +64,17 @@ class Conflicts:
         self.command(*undo, "--yes")
         self.has(own | {"logo.svg": "3"})
 
+    def seed(self, folder):
+        """An app without a volume gets one for an upload, but only with consent."""
+        self.command("volume", "delete", "shop", "--yes")
+        shipped = {name: text for name, text in self.files().items() if name != "process"}
+        (folder / "data").mkdir(parents=True)
+        (folder / "data/index").write_text("seed")
+        self.command("volume", "put", "shop", str(folder), fails=True)
+        assert self.cluster.json("volume", "ls") == []
+        self.command("volume", "put", "shop", str(folder), "--yes")
+        self.has(shipped | {"index": "seed"})
+
     def deploy(self, files, *options, fails=False):
         for name, text in files.items():
             (self.folder / "data" / name).write_text(text)

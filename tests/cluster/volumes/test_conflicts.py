@@ -22,6 +22,8 @@ def test_an_owner_confirms_a_conflict_and_takes_the_shipped_files(tmp_path):
     cluster = Cluster(1)
     cluster.configure(http=f"127.0.0.1:{free_ports(1)}")
     with cluster:
-        Conflicts(cluster, tmp_path / "shop").run()
+        shop = Conflicts(cluster, tmp_path / "shop")
+        shop.run()
         with pytest.raises(Conflict, match=r"prices\.csv"):
             asyncio.run(deploy_first_version_without_comparing(cluster.directory))
+        shop.seed(tmp_path / "seed")

@@ -339,6 +339,7 @@ class ModelRecord(Record, frozen=True):
     settings: ModelConfig | None = None
     ceded: tuple[str, ...] = ()  # the variables in its files that the name's settings have replaced
     failure_cause: Cause | None = None  # of the last of `failures`
+    migrates: bool = False  # its starts migrate Django's SQLite files, which no upgrade of a node may begin
 
 
 def ports_of(record: ModelRecord) -> tuple[int, ...]:

@@ -184,12 +184,23 @@ class KeepFiles(Record, frozen=True, tag="keep-files"):
     home: str  # as in VolumeRecord
 
 
+class CreateVolume(Record, frozen=True, tag="create-volume"):
+    """An owner has files for an app that has written none, so it gets a volume on its worker."""
+
+    model: str
+
+
 _OfVersion9 = (
     OpenVolume | RecordCopy | ReportVolume | MoveVolume | AnswerMove | ReleaseVolume | RestoreVolume | DeleteVolume
 )
 _OfVersion10 = ReplaceFiles | EndReplacement | DeleteCopy
-VolumeCommand = _OfVersion9 | _OfVersion10 | KeepFiles
-SINCE: Final = {**dict.fromkeys(get_args(_OfVersion9), 9), **dict.fromkeys(get_args(_OfVersion10), 10), KeepFiles: 12}
+_OfVersion12 = KeepFiles | CreateVolume
+VolumeCommand = _OfVersion9 | _OfVersion10 | _OfVersion12
+SINCE: Final = {
+    **dict.fromkeys(get_args(_OfVersion9), 9),
+    **dict.fromkeys(get_args(_OfVersion10), 10),
+    **dict.fromkeys(get_args(_OfVersion12), 12),
+}
 
 
 class VolumeTable:
@@ -224,8 +235,8 @@ class VolumeTable:
         """Raises NotFound."""
         if (record := self.find(model)) is None:
             raise NotFound(
-                f"{model[:80]!r} has no volume: an app gets one when it first writes data, or starts with a path of "
-                "`idunno config NAME --volume PATH`; see `idunno volume ls`"
+                f"{model[:80]!r} has no volume: an app gets one when it first writes data, or from "
+                "`idunno volume put NAME FOLDER`; see `idunno volume ls`"
             )
         return record
 

@@ -75,6 +75,7 @@ from idunno.coordinator.state_machine.state.registry_state import (
     with_derived_state,
 )
 from idunno.models.hosted.stopping import stopped_error
+from idunno.models.hosted.web import WEB
 
 MODELS_MAX: Final = 10_000
 OUTAGE_MS_MAX: Final = 1 << 40  # so that the sum can always be encoded
@@ -285,6 +286,7 @@ class Registry:
                 source=command.source,
                 is_upstream=command.runtime == UPSTREAM and machine_version >= 6,
                 is_writable=machine_version >= 8,
+                migrates=command.runtime == WEB and machine_version >= 12,
                 replication=command.replication,
                 is_indirect=command.is_indirect,
                 by_admin=command.by_admin,

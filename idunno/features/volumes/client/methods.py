@@ -85,9 +85,9 @@ class Volumes(Base):
     ) -> None:
         """Replace all files of a model's volume with a folder like that of `get_volume`.
 
-        The model stops, its present files become a copy, and it starts again. `confirm` is called
-        after the checks and before any change, and may raise. Raises NotFound, PermissionDenied,
-        InvalidArgument, Conflict, ModelFailed, OSError.
+        An app without a volume gets one. The model stops, its present files become a copy, and it
+        starts again. `confirm` is called after the checks and before any change, and may raise.
+        Raises NotFound, PermissionDenied, InvalidArgument, Conflict, ModelFailed, OSError.
 
         >>> await cluster.put_volume("notes", "saved")
         """
@@ -96,10 +96,10 @@ class Volumes(Base):
         from idunno.features.volumes.client import upload
 
         top, request = Path(folder), new_request()
-        places = (await self._call(api.PLAN_PUT, ByModel(model))).places
-        volume = await self.volume(model)
-        entries = await asyncio.to_thread(upload.entries_of, top, volume.limit)
-        for warning in upload.layout_warnings(top, entries, places, keeps=volume.keeps):
+        layout = await self._call(api.PLAN_PUT, ByModel(model))
+        volume = None if layout.first_limit else await self.volume(model)
+        entries = await asyncio.to_thread(upload.entries_of, top, volume.limit if volume else layout.first_limit)
+        for warning in upload.layout_warnings(top, entries, layout.places, keeps=volume is None or volume.keeps):
             log.warning("warning: %s", warning)
         if confirm is not None:
             confirm()

@@ -14,13 +14,14 @@ from idunno.coordinator.state_machine.schema.commands import REPEATED_AS
 from idunno.coordinator.state_machine.schema.effects import Effect, RosterChanged
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.schema.volumes import (
+    CreateVolume,
     DeleteCopy,
     DeleteVolume,
     ReplaceFiles,
     RestoreVolume,
     VolumeRecord,
 )
-from idunno.coordinator.state_machine.volume_changes import check_restore, kept_copy
+from idunno.coordinator.state_machine.volume_changes import check_creation, check_restore, kept_copy
 from idunno.coordinator.state_machine.volume_replacements import check_replacement, check_reset, rollback_version
 from idunno.features.discarded.service.settling import settle
 from idunno.features.volumes import api
@@ -150,16 +151,35 @@ class VolumeService:
         return copy_info(copy, self._node.now_ms())
 
     async def _plan_put(self, call: Call[ByModel]) -> api.Layout:
+        if await self._needs_volume(call):
+            return api.Layout([], first_limit=self._machine.configs.of(call.request.model).volume_limit)
         volume = await self._owned(call)
         await self._replacements.check_upload(call, volume)
         return await self._replacements.holder(volume).call(api.HOLDER_LAYOUT, call.request, timeout_s=left_s(call))
 
     async def _put(self, call: Call[api.Put]) -> Empty:
+        if await self._needs_volume(call):
+            await self._create(call)
         volume = await self._owned(call)
         if not self._replacements.is_retry(call):
             await self._replacements.check_upload(call, volume)
         await self._replacements.run(call, ReplaceFiles(volume.model, volume.id, volume.epoch))
         return Empty()
+
+    async def _needs_volume(self, call: Call[Any]) -> bool:
+        """Whether an upload must first create it. Raises NotFound, Conflict, PermissionDenied."""
+        await self._settle(call)
+        model = call.request.model
+        if self._machine.volumes.find(model) is not None or not self._is_owner(call.actor, model):
+            return False
+        await self._replacements.check_uploader(call, self._node.peers.to(check_creation(self._machine, model)))
+        return True
+
+    async def _create(self, call: Call[api.Put]) -> None:
+        model, end_s = call.request.model, end_of(call)
+        await self._node.cluster.propose(CreateVolume(model), actor=call.actor, timeout_s=left_s(call))
+        volume = (await self._node.cluster.read(left_s(call))).volumes.get(model)
+        await self._moves.wait_until_open(model, volume.epoch, end_s)
 
     async def _reset(self, call: Call[api.Reset]) -> api.Paths:
         volume, request = await self._owned(call), call.request

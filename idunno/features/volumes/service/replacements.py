@@ -37,9 +37,13 @@ class VolumeReplacements:
     async def check_upload(self, call: Call[Any], volume: VolumeRecord) -> None:
         """Raises Conflict, PermissionDenied."""
         check_replacement(self._machine, volume)
-        check_uploader(self._machine, volume.model, call.actor)
+        await self.check_uploader(call, self.holder(volume))
+
+    async def check_uploader(self, call: Call[Any], holder: Caller) -> None:
+        """Raises PermissionDenied."""
+        check_uploader(self._machine, call.request.model, call.actor)
         if not call.actor.may(Role.ADMIN):
-            await self.holder(volume).call(api.HOLDER_CONFINED, Empty(), timeout_s=left_s(call))
+            await holder.call(api.HOLDER_CONFINED, Empty(), timeout_s=left_s(call))
 
     async def run(self, call: Call[Any], command: ReplaceFiles) -> None:
         """Raises Conflict, NotFound, ModelFailed, DeadlineExceeded."""

@@ -86,7 +86,7 @@ def _start(setup: Setup, settings: Container, container: AppContainer) -> Startu
     if FETCHED_VARIABLE in setup.variables and PORTS_VARIABLE in os.environ:  # for runner/downloads/repeats.py
         defaults[PORTS_VARIABLE] = os.environ[PORTS_VARIABLE]
     choice = _port_choice(setup, settings)
-    container.start({**defaults, **setup.variables}, settings, choice.expected, setup.threads)
+    container.start({**defaults, **setup.variables}, settings, choice.expected, setup.threads, migrates=setup.migrates)
     return Startup(container, choice, setup.health or "/")
 
 

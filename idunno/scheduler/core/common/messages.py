@@ -68,6 +68,7 @@ class Assignment(msgspec.Struct, frozen=True):
     slots: tuple[Slot, ...] = ()  # its replicas on this worker's GPUs; they may change too
     sleep_after_s: int = 0  # its processes end when they have been idle for so long; 0: never. This may change too
     replaces: int = 0  # the serving version that ends when this one serves; 0: none, as for a canary. Likewise
+    migrates: bool = False  # as in ModelRecord
 
 
 class AskFiles(msgspec.Struct, frozen=True):

@@ -163,6 +163,7 @@ def assignment_of(record: ModelRecord, *, is_untried: bool = False, replaces: in
         has_volume=record.configured.has_volume,
         sleep_after_s=record.configured.sleep_after,
         replaces=replaces,
+        migrates=record.migrates,
     )
 
 

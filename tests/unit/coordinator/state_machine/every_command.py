@@ -77,6 +77,7 @@ COMMANDS: list[c.Command] = [
     v.ReportVolume("digits", 1, 1, is_full=True),
     v.AnswerMove("digits", 1, 1, N1),
     v.ReleaseVolume("digits", 1, 1),
+    v.CreateVolume("digits"),
     v.MoveVolume("digits", 1, 1, N1),
     v.RestoreVolume("digits", 1, 1, 1),
     v.ReplaceFiles("digits", 1, 1, 1),

@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from idunno.base.errors import Conflict, InvalidArgument
+from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
 from idunno.coordinator.state_machine.fitting import why_volume_is_away
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import volumes as v
@@ -18,7 +18,7 @@ from idunno.features.volumes.core.views import state_of, volume_info
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.replication import FREE, SINGLE
 from idunno.models.hosted.volumes import KEEPS_SINCE
-from idunno.scheduler.core.placement.assignments import Assigned
+from idunno.scheduler.core.placement.assignments import Assigned, assignment_of
 from idunno.wire.calls import Actor, Role
 from tests.support.state_machine import ADMIN, N1, N2, N3, SYSTEM, World, block, machine_from, snapshot_of
 from tests.unit.features.config.support import change, refused, serving, team
@@ -81,6 +81,16 @@ def test_the_first_file_makes_a_volume_and_leaves_the_writer_alone(world):
     assert refused(world, v.KeepFiles("m", 1, "other", ""), node(N1)) is refused(world, KEEP, node(N2)) is Conflict
 
 
+def test_an_upload_gives_an_app_that_has_not_written_a_volume_on_its_worker(world):
+    create = v.CreateVolume("m")
+    assert refused(world, create, Actor("stranger", Role.USER)) is PermissionDenied
+    world.do(change(ephemeral=True))
+    assert refused(world, create) is Conflict
+    world.do(change("ephemeral"))
+    assert [world.do(create).changed for _ in range(2)] == [True, False]
+    assert (volume(world).holder, has_volume(world), workers(world)) == (N1, True, {1: [N1]})
+
+
 def test_only_giving_up_kept_files_or_wanting_them_back_restarts_the_process(world):
     settings = ClusterSettings(Mock(machine=world.machine), Mock(), Mock(), "", Mock(), list)
 
@@ -104,6 +114,16 @@ def test_a_cluster_with_older_nodes_keeps_nothing():
     world.do(change(volumes=("data",)))
     world.do(change("volume"))
     assert not any((has_volume(world), volume(world).keeps, world.machine.may_keep(serving(world))))
+
+
+def test_only_a_version_that_is_deployed_after_the_upgrade_migrates_its_databases():
+    world = World()
+    world.do(c.RaiseVersion(KEEPS_SINCE - 1), ADMIN)
+    deploy(team(world))
+    world.do(c.RaiseVersion(KEEPS_SINCE), ADMIN)
+    deploy(world)
+    migrates = {one.version: assignment_of(one).migrates for one in world.machine.registry.versions("m")}
+    assert migrates == {1: False, 2: True}
 
 
 def test_a_model_keeps_only_the_worker_that_has_written():

@@ -35,7 +35,7 @@ class FakeContainer:
             self.port = free.getsockname()[1]
         self.ends = queue.Queue()  # the runner's, with reason and status
 
-    def start(self, variables, settings, own_ports=(), threads=0):
+    def start(self, variables, settings, own_ports=(), threads=0, *, migrates=True):
         self.variables = variables
         self.process = subprocess.Popen([sys.executable, *settings.command, str(self.port)], env=variables)
 
