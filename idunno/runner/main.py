@@ -294,6 +294,7 @@ class ModelRunner:
             hosts=request.hosts,
             health=request.health,
             variables=variables,
+            migrates=request.migrates,
             watchdog=_watchdog(request).call if is_new else nullcontext,
             on_mismatch=self.on_mismatch,
             on_parts=self.on_parts,
