@@ -38,7 +38,7 @@ class Jobs:
     def __init__(self, folder: Path, root_id: int | None) -> None:
         self._folder, self._files, self._root_id = folder, folder / FILES, root_id
         self._is_mirrored, self._part_bytes = False, 0
-        self._deadline_s = 0.0
+        self._deadline_s, self._limit = 0.0, 0
         self._descriptors = ExitStack()  # they last as long as the process
 
     def measure(self) -> int:
@@ -149,14 +149,14 @@ class Jobs:
         for folder in incoming.leftovers(self._folder):
             _remove(folder)
 
-    def watch(self, runner: int, deadline_s: float, delay_s: float = 0.0) -> None:
+    def watch(self, runner: int, deadline_s: float, limit: int = 0, delay_s: float = 0.0) -> None:
         """Respond with `measuring.reports`. Kill the runner when the lease ends, which a hanging
-        node would not. Each further line is a new deadline, by CLOCK_BOOTTIME."""
-        self._deadline_s = deadline_s
+        node would not. Each further line has a new deadline, by CLOCK_BOOTTIME, and size limit."""
+        self._deadline_s, self._limit = deadline_s, limit
         threading.Thread(target=self._end_at_deadline, args=[pidfd_open(runner)], daemon=True).start()
         threading.Thread(target=self._report_sizes, args=[delay_s], daemon=True).start()
         for line in sys.stdin.buffer:
-            self._deadline_s = json.loads(line)[0]
+            self._deadline_s, self._limit = json.loads(line)
 
     @cached_property
     def _changes(self) -> resets.AppChanges:
@@ -176,7 +176,7 @@ class Jobs:
             pidfd_send_signal(runner, signal.SIGKILL)
 
     def _report_sizes(self, delay_s: float) -> None:
-        for report in measuring.reports(self._folder, delay_s):
+        for report in measuring.reports(self._folder, delay_s, lambda: self._limit):
             _respond(report)
 
 

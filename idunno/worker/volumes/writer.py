@@ -229,7 +229,7 @@ class Writer:
         while runner.alive:
             try:
                 async with helper_for(self._holding.folder.path) as helper:
-                    await helper.send("watch", runner.pid, self._helper_deadline_s(), delay_s)
+                    await helper.send("watch", runner.pid, self._helper_deadline_s(), self._holding.limit, delay_s)
                     renewals = asyncio.create_task(self._pass_on_lease(helper))
                     try:
                         await self._enforce_size(helper, runner, measured)
@@ -265,7 +265,7 @@ class Writer:
         while True:
             await asyncio.sleep(until_beat_s(CHECK_S))
             if (deadline_s := self._helper_deadline_s()) != passed_s:
-                await helper.send(passed_s := deadline_s)
+                await helper.send(passed_s := deadline_s, self._holding.limit)
 
     def _helper_deadline_s(self) -> float:
         """The node acts first, since it can say why."""

@@ -10,6 +10,8 @@ from idunno.sandbox.kept import baselines, loans, measuring, notifications, view
 from idunno.sandbox.kept.layers import Layer
 from idunno.sandbox.kept.notifications import Notifications
 
+GB = 10**9
+
 
 @pytest.fixture
 def volume(tmp_path):
@@ -91,7 +93,7 @@ def test_a_volume_is_measured_again_only_after_a_change(volume, layer, monkeypat
     for name, value in {"CHECK_S": 0, "REPORT_S": 0, "PAUSE_FACTOR": 0, "REST_FACTOR": 10**9}.items():
         monkeypatch.setattr(measuring, name, value)
     monkeypatch.setattr(measuring, "GROWTH_BYTES", 2**60)  # other tests use the disk too
-    reports = measuring.reports(volume, 0)
+    reports = measuring.reports(volume, 0, lambda: 0)
     first, *at_rest = (next(reports) for _ in range(3))
     assert first.unchanged_since_s is None
     assert all(one.unchanged_since_s and (one.sizes, one.cost_s) == (first.sizes, first.cost_s) for one in at_rest)
@@ -100,4 +102,18 @@ def test_a_volume_is_measured_again_only_after_a_change(volume, layer, monkeypat
     assert grown.unchanged_since_s is None
     assert grown.sizes.volume_bytes > first.sizes.volume_bytes + 90_000
     assert next(reports).unchanged_since_s > at_rest[0].unchanged_since_s
+    reports.close()
+
+
+def test_a_volume_at_rest_is_measured_once_the_disk_has_lost_what_it_may_add(volume, monkeypatch):
+    for name, value in {"CHECK_S": 0, "REPORT_S": 0, "REST_FACTOR": 10**9}.items():
+        monkeypatch.setattr(measuring, name, value)
+    disk = {"free": 100 * GB}
+    monkeypatch.setattr(measuring, "_free_bytes", lambda volume: disk["free"])
+    reports = measuring.reports(volume, 0, lambda: 10 * GB)
+    next(reports)
+    disk["free"] -= 9 * GB
+    assert next(reports).unchanged_since_s is not None
+    disk["free"] -= GB
+    assert next(reports).unchanged_since_s is None
     reports.close()
