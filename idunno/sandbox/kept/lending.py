@@ -69,8 +69,8 @@ def _foreign_members(
 ) -> Iterator[str]:
     """SQLite would apply a shipped journal to the kept database, and LevelDB a shipped log."""
     try:
-        with opened(shipped, path) as one, opened(files, name) as other:
-            theirs, own = entries_of(one), entries_of(other)
+        with opened(shipped, path) as folder, opened(files, name) as other:
+            theirs, own = entries_of(folder), entries_of(other)
     except NOT_THERE:
         return
     kept = {one for one in own if joined(name, one) not in places} if places else own.keys()

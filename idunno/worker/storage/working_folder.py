@@ -93,7 +93,7 @@ def _databases(sizes: Mapping[Path, int], copied: set[Path], bytes_max: int) -> 
         paths = {path for name in names for path in (folder / name, *(folder / name).rglob("*"))}
         stores.append((paths & sizes.keys()) - copied)
     chosen, total = set[Path](), 0
-    for size, paths in sorted((sum(map(sizes.__getitem__, paths)), sorted(paths)) for paths in stores):
+    for size, store in sorted((sum(map(sizes.__getitem__, paths)), sorted(paths)) for paths in stores):
         if (total := total + size) <= bytes_max:
-            chosen.update(paths)
+            chosen.update(store)
     return chosen
