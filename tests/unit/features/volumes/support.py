@@ -3,11 +3,31 @@
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import volumes as v
 from idunno.coordinator.state_machine.schema.names import volume_directory
+from idunno.coordinator.state_machine.schema.records import ModelFile
+from idunno.models.hosted.replication import SINGLE
 from idunno.wire.calls import Actor, Role
 from tests.support.state_machine import (
+    N1,
     N2,
     SYSTEM,
+    block,
 )
+
+KEEP = v.KeepFiles("m", 1, "process", "home")
+
+
+def deploy(world, runtime="web", replication=SINGLE, workers=0, on=(N1,), ready=None, **more):
+    name = f".idunno/models/m/{len(world.log)}/app.py"
+    files = (ModelFile("app.py", name, world.put(name, "x"), 10, (block("x"),)),)
+    version = world.do(
+        c.Deploy("m", runtime, files, workers, 0, 1_000, 0, 0, on, replication=replication, **more)
+    ).version
+    for node in on if ready is None else ready:
+        world.do(c.ReportWorker("m", version, node), SYSTEM)
+
+
+def node(which):
+    return Actor(which, Role.NODE)
 
 
 def volume(world):

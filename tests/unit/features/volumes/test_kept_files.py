@@ -10,7 +10,6 @@ from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import volumes as v
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
 from idunno.coordinator.state_machine.schema.configs import SetConfig, Takeover
-from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.features.canary.service import rolled_back
 from idunno.features.config.service.processes import ClusterSettings
 from idunno.features.volumes.core import moves
@@ -20,26 +19,21 @@ from idunno.models.hosted.replication import FREE, SINGLE
 from idunno.models.hosted.volumes import KEEPS_SINCE
 from idunno.scheduler.core.placement.assignments import Assigned, assignment_of
 from idunno.wire.calls import Actor, Role
-from tests.support.state_machine import ADMIN, N1, N2, N3, SYSTEM, World, block, machine_from, snapshot_of
+from tests.support.state_machine import ADMIN, N1, N2, N3, SYSTEM, World, machine_from, snapshot_of
 from tests.unit.features.config.support import change, refused, serving, team
-from tests.unit.features.volumes.support import begin_move, by_holder, fail, now, stored_copy, volume
+from tests.unit.features.volumes.support import (
+    KEEP,
+    begin_move,
+    by_holder,
+    deploy,
+    fail,
+    node,
+    now,
+    stored_copy,
+    volume,
+)
 
 PIN = c.SetApplication(ApplicationRecord("front", stages=(StageRecord(variants=(VariantRecord("m", 1),)),)))
-KEEP = v.KeepFiles("m", 1, "process", "home")
-
-
-def deploy(world, runtime="web", replication=SINGLE, workers=0, on=(N1,), ready=None, **more):
-    name = f".idunno/models/m/{len(world.log)}/app.py"
-    files = (ModelFile("app.py", name, world.put(name, "x"), 10, (block("x"),)),)
-    version = world.do(
-        c.Deploy("m", runtime, files, workers, 0, 1_000, 0, 0, on, replication=replication, **more)
-    ).version
-    for node in on if ready is None else ready:
-        world.do(c.ReportWorker("m", version, node), SYSTEM)
-
-
-def node(which):
-    return Actor(which, Role.NODE)
 
 
 def workers(world):

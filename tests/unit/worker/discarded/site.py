@@ -16,7 +16,7 @@ from idunno.worker.discarded.records import SetRecord
 from idunno.worker.discarded.sets import DiscardedSets
 from tests.support.state_machine import N1, World
 from tests.unit.features.config.support import team
-from tests.unit.features.volumes.test_kept_files import deploy
+from tests.unit.features.volumes.support import deploy
 
 DATABASE = Summary(["notes.db"], 1, has_data=True, has_database=True)
 

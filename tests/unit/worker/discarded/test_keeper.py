@@ -12,7 +12,7 @@ from idunno.worker.discarded.pace import Pace, Work
 from idunno.worker.discarded.records import RECENT_MS, SetRecord, first_among, last_stored
 from tests.support.state_machine import N1
 from tests.unit.features.config.support import change
-from tests.unit.features.volumes.test_kept_files import KEEP, node
+from tests.unit.features.volumes.support import KEEP, node
 from tests.unit.worker.discarded.site import DATABASE, Site, data
 
 
