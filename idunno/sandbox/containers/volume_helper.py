@@ -30,6 +30,8 @@ from idunno.sandbox.volumes.mirror import Mirror
 MIRROR_RESERVE_BYTES: Final = 2 * 1024**3
 """What a mirror leaves of the disk: twice the amount below which apps may write no more."""
 CHECK_S: Final = 0.5
+MOVES_S: Final = 120.0
+"""How long a copy waits for a loan to begin or end."""
 
 
 class Jobs:
@@ -45,17 +47,27 @@ class Jobs:
         return view.sizes(self._folder).volume_bytes
 
     def mirror(self, mapped: list[int]) -> str:
-        """Returns the mirror's digest."""
-        self._is_mirrored = True
-        self._mirror.update(self._files, self._root_id, set(mapped))
-        return self._mirror.digest()
+        """Returns the mirror's digest. A start or stop may move the files meanwhile."""
+        self._is_mirrored, deadline_s = True, time.monotonic() + MOVES_S
+        while True:
+            try:
+                self._mirror.update(self._files, self._root_id, set(mapped))
+                return self._mirror.digest()
+            except BlockingIOError:
+                if time.monotonic() > deadline_s:
+                    raise
+            del self._mirror
+            time.sleep(CHECK_S)
 
     def is_mapped(self, mapped: list[int]) -> bool:
         """Whether any file in the mirror is."""
         return self._mirror.has_any(mapped)
 
     def settle_mirror(self, mapped: list[int]) -> bool:
-        return self._mirror.settle(self._files, set(mapped))
+        try:
+            return self._mirror.settle(self._files, set(mapped))
+        except BlockingIOError:  # they have moved, so another update is due
+            return True
 
     def mirror_paused(self, mapped: list[int]) -> None:
         self._is_mirrored = True

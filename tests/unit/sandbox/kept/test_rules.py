@@ -12,6 +12,7 @@ import sqlite3
 import pytest
 
 from idunno.formats.volume_copies import PLACES_FILE
+from idunno.sandbox.containers import volume_helper
 from idunno.sandbox.kept import deleted, sets, view
 from idunno.sandbox.volumes import trees
 from idunno.sandbox.volumes.large_files import make_private
@@ -257,6 +258,23 @@ def test_a_copy_fails_if_the_files_move_meanwhile(node, is_lending):
     app.lend() if is_lending else app.end()
     with pytest.raises(BlockingIOError):
         list(walk)
+
+
+def test_a_mirror_is_updated_again_if_the_files_move_meanwhile(node, monkeypatch):
+    node.run(CODE, {"a": "1", "d/b": "2"})
+    starts, walk = [node.sandbox(CODE)], view.walk
+
+    def disturbed(volume):
+        for found in walk(volume):
+            yield found
+            if starts:
+                starts.pop().lend()
+
+    monkeypatch.setattr(view, "walk", disturbed)
+    monkeypatch.setattr(volume_helper, "CHECK_S", 0)
+    jobs = volume_helper.Jobs(node.volume, None)
+    assert jobs.mirror([]) == jobs.mirror([])
+    assert {"a", "d/b"} <= {entry.path for entry, _ in jobs._content()}
 
 
 # -- containers ------------------------------------------------------------------------------------
