@@ -160,10 +160,14 @@ class Listing:
             with suppress(*NOT_THERE):  # the app has just removed it
                 if its_type != FOLDER:
                     self._add_file(inner, os.lstat(name, dir_fd=folder))
-                elif self._kinds.of_folder(inner) is not DROPPED and inner.count("/") <= trees.DEPTH_MAX:
+                elif self._may_have_data(inner):
                     with opened(folder, name) as its:
                         self.stamps[inner] = folder_stamp(its, self._layer)
                         self._add(its, inner)
+
+    def _may_have_data(self, folder: str) -> bool:
+        is_of_interest = folder in self._lent or self._kinds.of_folder(folder) is not DROPPED
+        return is_of_interest and folder.count("/") <= trees.DEPTH_MAX
 
     def _add_file(self, path: str, status: os.stat_result) -> None:
         self.stamps[path], self.newest_ns = stamp_of(status), max(self.newest_ns, status.st_ctime_ns)

@@ -76,7 +76,7 @@ def is_whiteout(status: os.stat_result) -> bool:
 
 def is_opaque(folder: int) -> bool:
     """Whether a container has removed its image's folder, and made this one."""
-    return status_of(folder, OPAQUE_FILE) is not None or any(
+    return os.access(OPAQUE_FILE, os.F_OK, dir_fd=folder, follow_symlinks=False) or any(
         os.getxattr(handle(folder), name) == b"y" for name in _opaque_attributes(folder)
     )
 

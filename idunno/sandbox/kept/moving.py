@@ -7,8 +7,8 @@ import errno
 import os
 import shutil
 import stat
-from collections.abc import Collection, Iterable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -23,21 +23,46 @@ _FOLDER: Final = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW
 NOT_THERE: Final = (FileNotFoundError, NotADirectoryError)
 
 
-@contextmanager
-def opened(top: int, path: str, *, like: int | None = None, creates: bool = False) -> Iterator[int]:
+class _Opened:
+    """The context of a descriptor. A generator would cost more than the system calls."""
+
+    __slots__ = ("_descriptor", "_is_own")
+
+    def __init__(self, descriptor: int, *, is_own: bool = True) -> None:
+        self._descriptor, self._is_own = descriptor, is_own
+
+    def __enter__(self) -> int:
+        return self._descriptor
+
+    def __exit__(self, *error: object) -> None:
+        if self._is_own:
+            os.close(self._descriptor)
+
+
+def opened(top: int, path: str, *, like: int | None = None, creates: bool = False) -> AbstractContextManager[int]:
     """The folder at this path below `top`. `creates` it if it is missing, with the owners and modes
     that the same path has below `like`."""
-    with ExitStack() as stack:
-        folder, done = top, ""
-        for name in filter(None, path.split("/")):
-            if name == "..":
-                raise OSError(errno.EINVAL, "a path leads out of its folder")
-            done = joined(done, name)
-            if creates and status_of(folder, name) is None:
-                _make(folder, name, None if like is None else status_of(like, done))
-            folder = stack.enter_context(trees.closing(os.open(name, _FOLDER, dir_fd=folder)))
-            trees.allow(trees.Found(done, os.fstat(folder), folder), os.R_OK | os.W_OK | os.X_OK)
-        yield folder
+    context, done = _Opened(top, is_own=False), ""
+    for name in filter(None, path.split("/")):
+        with context as parent:
+            done = f"{done}/{name}"
+            if creates and status_of(parent, name) is None:
+                _make(parent, name, None if like is None else status_of(like, done))
+            context = _Opened(_open_folder(parent, name))
+    return context
+
+
+def _open_folder(parent: int, name: str) -> int:
+    if name == "..":
+        raise OSError(errno.EINVAL, "a path leads out of its folder")
+    folder = os.open(name, _FOLDER, dir_fd=parent)
+    try:
+        if (status := os.fstat(folder)).st_mode & stat.S_IRWXU != stat.S_IRWXU:
+            trees.allow(trees.Found(name, status, folder), os.R_OK | os.W_OK | os.X_OK)
+    except OSError:
+        os.close(folder)
+        raise
+    return folder
 
 
 @contextmanager
@@ -54,7 +79,7 @@ def handle(folder: int, name: str = "") -> str:
 
 def entries_of(folder: int, inodes: list[int] | None = None) -> dict[str, int]:
     """The type of each of its entries, whose `inodes` it adds. This reads no status."""
-    with trees.closing(os.open(".", os.O_RDONLY, dir_fd=folder)) as listed, os.scandir(listed) as scanned:
+    with _Opened(os.open(".", os.O_RDONLY, dir_fd=folder)) as listed, os.scandir(listed) as scanned:
         entries = list(scanned)
         if inodes is not None:
             inodes += map(os.DirEntry.inode, entries)
@@ -107,7 +132,9 @@ def move_over(source: int, path: str, target: int, name: str, *, but: Collection
 def move_entries(source: int, names: Collection[str], target: int) -> None:
     """As `move_under`, for some entries of a folder. None of them stays: one that the target has
     already is left from an interrupted move."""
-    _Merge(entries_of(source).keys() - set(names), replaces=False).run(source, "", target, "")
+    present = {name: status for name in names if (status := status_of(source, name)) is not None}
+    types = {name: FOLDER if _is_folder(status) else FILE for name, status in present.items()}
+    _Merge((), replaces=False).move_entries(source, "", target, types)
     for name in names:
         remove(source, name)
 
@@ -154,10 +181,10 @@ class _Merge:
                 _sync(other, one)
         elif is_folder and (path or entries_of(source)):
             with opened(source, path) as one, opened(target, name, creates=True) as other:
-                self._move_entries(one, path, other)
+                self.move_entries(one, path, other, entries_of(one))
 
-    def _move_entries(self, source: int, path: str, target: int) -> None:
-        for name, its_type in entries_of(source).items():
+    def move_entries(self, source: int, path: str, target: int, entries: Mapping[str, int]) -> None:
+        for name, its_type in entries.items():
             if (inner := joined(path, name)) not in self._staying and not self._is_leftover(name):
                 self._move(source, name, inner, target, name, is_folder=its_type == FOLDER)
         _sync(target, source)
@@ -181,7 +208,7 @@ class _Merge:
             if there is None:
                 _make(target, new, status_of(source, old))
             with opened(source, old) as one, opened(target, new) as other:
-                self._move_entries(one, path, other)
+                self.move_entries(one, path, other, entries_of(one))
             if may_rename:  # a declared file needs its folder before it exists
                 remove(source, old)
 

@@ -7,6 +7,7 @@ file whose name a declared path has, or once had, is stored below `_kept`.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 from idunno.formats.volume_copies import DELETED_FILE, PLACES_FILE
@@ -29,17 +30,17 @@ class Bases(NamedTuple):
 
     def name_of(self, path: str, places: Collection[str] = ()) -> str:
         """`places`: the names of the volume's declared paths, also of earlier ones."""
-        tag, rest = next((tag, rest) for tag, base in self._tagged() if (rest := below(path, base)) is not None)
+        tag, rest = self._split(path)
         name = rest if tag == WORKING else joined(tag, rest)
         is_taken = tag == WORKING and rest.partition("/")[0] in RESERVED
-        return joined(KEPT, tag, rest) if is_taken or is_within(name, places) else name
+        return joined(KEPT, tag, rest) if is_taken or (places and is_within(name, places)) else name
 
     def path_of(self, name: str) -> str | None:
         """None: this layer has no such place."""
         tag, _, rest = name.removeprefix(f"{KEPT}/").partition("/")
         if name.partition("/")[0] not in RESERVED:
             tag, rest = WORKING, name
-        base = dict(self._tagged()).get(tag)
+        base = _by_tag(self).get(tag)
         return None if base is None else joined(base, rest)
 
     def path_of_declared(self, spelling: str) -> str | None:
@@ -50,20 +51,30 @@ class Bases(NamedTuple):
 
     def shown(self, path: str) -> str:
         """As the app's owner knows it."""
-        tag, rest = next((tag, rest) for tag, base in self._tagged() if (rest := below(path, base)) is not None)
+        tag, rest = self._split(path)
         return {WORKING: "", HOME: "~/", ROOT: "/"}[tag] + rest
 
     def roots(self, places: Collection[str]) -> list[tuple[str, str]]:
         """The paths whose names do not follow from that of their folder, with these names. Each
         comes before the folders that it lies in."""
-        paths = [base for _, base in self._tagged()] + [self.path_of(place) for place in places]
+        paths = [*_by_tag(self).values(), *map(self.path_of, places)]
         paths += [] if self.working is None else [joined(self.working, name) for name in RESERVED]
         return [(path, self.name_of(path, places)) for path in sorted({one for one in paths if one is not None})[::-1]]
 
-    def _tagged(self) -> list[tuple[str, str]]:
-        """The innermost first."""
-        bases = {WORKING: self.working, HOME: self.home, ROOT: "" if self.in_container else None}
-        return sorted(((tag, base) for tag, base in bases.items() if base is not None), key=lambda one: -len(one[1]))
+    def _split(self, path: str) -> tuple[str, str]:
+        """The tag of its base, and the path from there on."""
+        for tag, base in _by_tag(self).items():
+            if (rest := below(path, base)) is not None:
+                return tag, rest
+        raise AssertionError("the root of a layer is a base")
+
+
+@lru_cache(maxsize=16)
+def _by_tag(bases: Bases) -> dict[str, str]:
+    """The innermost first."""
+    all_bases = {WORKING: bases.working, HOME: bases.home, ROOT: "" if bases.in_container else None}
+    known = ((tag, base) for tag, base in all_bases.items() if base is not None)
+    return dict(sorted(known, key=lambda one: -len(one[1])))
 
 
 def joined(*parts: str) -> str:

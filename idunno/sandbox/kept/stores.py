@@ -57,6 +57,7 @@ _COMPANIONS: Final = {
 }
 """For a store with any name: the suffix of one file, and the suffixes of the others."""
 _SUFFIXES: Final = tuple(_COMPANIONS)
+_MARKERS: Final = frozenset(marker for layout in _LAYOUTS for marker in layout.markers)
 
 
 def stores_in(names: Collection[str]) -> list[set[str]]:
@@ -64,10 +65,10 @@ def stores_in(names: Collection[str]) -> list[set[str]]:
     present = set(names)
     groups = [_companions_of(name, present) for name in present if name.endswith(_SUFFIXES)]
     stores = [group for group in groups if len(group) > 1]
-    for layout in _LAYOUTS:
+    for layout in () if present.isdisjoint(_MARKERS) else _LAYOUTS:
         if present.issuperset(layout.markers):
             stores.append(set(filter(re.compile(layout.members).fullmatch, present)))
-    return _merged(stores)
+    return _merged(stores) if stores else []
 
 
 def is_store_data(name: str, names: Collection[str]) -> bool:

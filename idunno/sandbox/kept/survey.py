@@ -74,6 +74,8 @@ class Survey:
         self.borrowed: dict[str, str] = {}
         """The kept entries whose content only the version has, with where that is; "": it is gone.
         They are a sandbox's links to large files, and a store's parts in a container's image."""
+        self.opaque: set[str] = set()
+        """The folders that hide those of its image."""
         self.kept = Kept(set(), {}, set())
         with opened_root(folder) as root:
             if root is not None:
@@ -138,16 +140,18 @@ class Survey:
                 kept.others.remove(name)
 
     def _inner_folder(self, parent: int, path: str, *, is_whole: bool) -> Kept | None:
-        kind, is_lent = self._kinds.of_folder(path), path in self._lent
-        if kind is DROPPED and not (is_whole or is_lent or path in self._above_whole):
+        is_lent = path in self._lent
+        kind = DATA if is_lent else self._kinds.of_folder(path)
+        if kind is DROPPED and not (is_whole or path in self._above_whole):
             return None
         if path.count("/") > trees.DEPTH_MAX:  # its copy then fails, and says why
             return Kept(set(), {}, set()) if kind is DATA else None
         with opened(parent, path.rpartition("/")[2]) as folder:
             stamp = folder_stamp(folder, self.layer)
             is_new = self._counts_writes and self.changes.is_new(path, stamp, os.fstat(folder))
-            if is_new and stamp == "opaque":
-                self.deleted.update(self._originals.walk(path))
+            if stamp == "opaque":
+                self.opaque.add(path)
+                self.deleted.update(self._originals.walk(path) if is_new else ())
             kept = self._folder(folder, path, is_whole=is_whole)
             if path in self.layer.volumes and not is_whole and _has_files(kept):  # its image says that it is a store
                 kept = self._folder(folder, path, is_whole=True)

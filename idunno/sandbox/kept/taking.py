@@ -47,7 +47,7 @@ class _Plan(NamedTuple):
     """What the survey has found."""
 
     claim: str  # a set may be claimed again, with more paths
-    others: Mapping[str, Sequence[str]]  # for each kept folder
+    others: Mapping[str, Sequence[str]]  # for each kept folder that has any, or is opaque
     borrowed: Mapping[str, str]
 
 
@@ -100,7 +100,8 @@ def _plan(folder: Path, loan: Loan, volume: Path, loaded_ns: int) -> _Plan:
     elif survey.baseline.has_loaded and loan.keeps:
         (volume / PARTIAL_STORES).unlink(missing_ok=True)
     settle(survey, folder)
-    plan = _Plan(claim, {path: sorted(kept.others) for path, kept in survey.kept.walk()}, survey.borrowed)
+    others = {path: sorted(kept.others) for path, kept in survey.kept.walk() if kept.others or path in survey.opaque}
+    plan = _Plan(claim, others, survey.borrowed)
     trees.write_atomically(folder / PLAN, json.dumps(plan))
     return plan
 
