@@ -47,14 +47,16 @@ class ProcessFolder:
                 raise OSError("the model's process has ended")
             return work()
 
-    def make(self, environment: str) -> str:
+    def make(self, environment: str, *, has_tmpdir: bool = False) -> str:
         """Returns the empty folder for `packages.use_libraries`; "" if the environment has no
         shared libraries. Raises OSError."""
         if os.path.exists(f"{self.path}/{RECORD}"):
             raise OSError("the files of the previous process are not put away yet: see the node's log")
         folders.remove(self.path)  # a killed node leaves it
-        for path in (self.given, self.own, self.temporary):
+        for path in (self.given, self.own):
             os.makedirs(path, 0o700)
+        if has_tmpdir:
+            os.mkdir(self.temporary, 0o700)
         if not environment or not os.path.isdir(f"{environment}/{LIBRARIES}"):
             return ""
         os.mkdir(libraries := f"{self.own}/{LIBRARIES}")

@@ -367,6 +367,7 @@ class Sandboxes:
         network: bool = False,
         ports: tuple[int, ...] = (),
         listens: bool = False,
+        has_tmpdir: bool = False,
         gpu: Gpu | None = None,
         image: str = "",
         cards: Cards = NO_CARDS,
@@ -385,7 +386,8 @@ class Sandboxes:
         `image`: that of its container. `memory_limit`: as in Sandbox, for the size of that one's
         /dev/shm. `forks`: the server that forks it; None: it is a new interpreter. `links`: as in
         ContainerPlan. `cards`: the GPUs of its container, which starts when earlier ones have left
-        them. `caches`: its cache directories.
+        them. `caches`: its cache directories. `has_tmpdir`: apart from its home, whose files may be
+        kept.
         """
         loop, limits = asyncio.get_running_loop(), limits or self.limits
         interpreter = environment.interpreter if forks is None else forks.interpreter
@@ -412,7 +414,7 @@ class Sandboxes:
         # Without the last, joblib warns at each start that it cannot have more processes.
         overrides = {
             "HOME": own,
-            "TMPDIR": folder.temporary,
+            "TMPDIR": folder.temporary if has_tmpdir else own,
             "USER": "idunno",
             "JOBLIB_MULTIPROCESSING": "0",
             **NO_LOOK_UPS,
@@ -444,7 +446,7 @@ class Sandboxes:
 
                 supervisor = supervise_connects(ports)
                 plan, inherited = plan._replace(supervisor=supervisor.fileno()), (*inherited, supervisor.fileno())
-            if libraries := await in_thread(folder.make, environment.folder):
+            if libraries := await in_thread(folder.make, environment.folder, has_tmpdir=has_tmpdir):
                 inherited_path = self._variables.get("LD_LIBRARY_PATH")
                 overrides["LD_LIBRARY_PATH"] = f"{libraries}:{inherited_path}" if inherited_path else libraries
             pipes, variables = Pipes(loop), {**self._variables, **VARIABLES, **overrides, **given, **HASH_SEED}

@@ -42,6 +42,7 @@ class ChildFactory:
                 inherited=inherited,
                 environment=spec.environment,
                 listens=spec.listens,
+                has_tmpdir=True,
                 gpu=spec.gpu,
                 image=spec.image,
                 cards=spec.cards,

@@ -132,7 +132,7 @@ def test_a_started_node_calls_its_models_and_names_the_others(cluster, tmp_path)
 def test_an_app_whose_home_page_breaks_does_not_take_over(cluster, call, tmp_path):
     code = """
 import os
-visits = open("visits", "ab", buffering=0)
+visits = open("visits.tmp", "ab", buffering=0)
 
 def app(environ, start):
     visits.write(b".")
