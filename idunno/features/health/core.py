@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from idunno.base.text import sentence
 from idunno.coordinator.api import Attention
-from idunno.features.discarded.api import STORED_NO_VOLUME, UNKEPT_DATA
 from idunno.features.doctor.core.findings import RENEW_DAYS, RENEW_STEP
 from idunno.models.hosted.devices import UNOPENED
 
@@ -21,8 +20,8 @@ REPORTED_KINDS: Final = frozenset(
         "model-settings",
         "gpu-unused",
         "state-lost",
-        UNKEPT_DATA,
-        STORED_NO_VOLUME,
+        "unkept-data",
+        "no-volume",  # from nodes of 0.8.0
         "data-lost",
         "drift",
         "certificate",
