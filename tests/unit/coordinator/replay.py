@@ -35,6 +35,7 @@ from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret
 from idunno.coordinator.state_machine.state.block_checks import small_block
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.domain import Domain
+from idunno.models.hosted.volumes import KEEPS_SINCE
 from idunno.wire.calls import Actor, Role
 from tests.support.state_machine import (
     ADMIN,
@@ -159,6 +160,19 @@ def _volume_story(world: World, files: tuple[ModelFile, ...]) -> None:
         v.RestoreVolume("kept", volume.id, volume.epoch + 1, 1),
     ):
         world.apply(command, Actor(present[0], Role.NODE))
+    _keep_files(world, files, present[0])
+
+
+def _keep_files(world, files, node) -> None:
+    """An app gets a volume for an upload, and then one for its first file."""
+    if world.machine.roster.machine_version < KEEPS_SINCE:
+        return
+    for command in (v.CreateVolume("writes"), None):
+        world.apply(v.DeleteVolume("writes"), ADMIN)
+        world.apply(c.Deploy("writes", "python", files, 0, 0, 1_000, 0, 0, (node,)), ALICE)
+        version = max((one.version for one in world.machine.registry.versions("writes")), default=0)
+        world.apply(c.ReportWorker("writes", version, node), Actor(node, Role.NODE))
+        world.apply(command or v.KeepFiles("writes", version, "process", "home"), Actor(node, Role.NODE))
 
 
 def _team_steps(job: str) -> list[tuple[c.Command, Actor]]:

@@ -8,7 +8,7 @@ import pytest
 
 from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
 from idunno.client.engines import trust
-from idunno.models.hosted.config import NO_CONFIG
+from idunno.features.config.api import StoredConfig
 from idunno.models.kinds import BUILT_IN, ENTRY
 from idunno.scheduler.api.applications import ModelSettings, StoredModel
 from idunno.scheduler.api.calls import FileVersion
@@ -19,7 +19,7 @@ WITHOUT_CODE = {"xgboost", "lightgbm", "catboost", "onnx", "sparkml"}
 
 @pytest.fixture(autouse=True)
 def no_settings(monkeypatch):
-    monkeypatch.setattr("idunno.client.engines.trust.config_of", AsyncMock(return_value=NO_CONFIG))
+    monkeypatch.setattr("idunno.client.engines.trust.stored_config", AsyncMock(return_value=StoredConfig()))
 
 
 @pytest.fixture

@@ -104,7 +104,7 @@ def test_what_is_no_model_is_refused_before_anything_is_sent(tmp_path: Path) -> 
         play(fake, lambda cluster: cluster.deploy("m", tmp_path / "gone.onnx"))
     with pytest.raises(InvalidArgument, match="cannot name a model"):
         play(fake, lambda cluster: cluster.deploy("a/b", tmp_path / "e.onnx"))
-    assert {method for _, method, _ in fake.world.requests} == {"config.get", "model.stored"}  # reads only
+    assert {method for _, method, _ in fake.world.requests} == {"config.get", "model.stored", "discarded.settle"}
 
 
 def test_models_and_assignments_of_several_pages_are_one_list() -> None:

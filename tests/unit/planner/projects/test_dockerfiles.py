@@ -297,7 +297,7 @@ def test_what_a_container_fixes_gets_its_command_once(files: Files) -> None:
     "files",
     [
         APP,
-        APP | {"Dockerfile": f"{IMAGE}VOLUME /cache"},
+        APP | {"Dockerfile": f"{IMAGE}VOLUME /tmp"},
         APP | {"Dockerfile": IMAGE, "Procfile": "web: gunicorn app:app\nworker: celery"},
         APP | {"Procfile": "web: gunicorn --timeout 300 app:app"},
         {"app.py": f"{FLASK}def typo(:"},
