@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import posixpath
 import re
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final
 
@@ -20,6 +20,7 @@ from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.usage import FileNames, is_model_file
 from idunno.models.known.credential_files import CONFIGURATION
+from idunno.models.known.store_layouts import folder_stores_in
 from idunno.planner.projects.folder import HIDDEN, TESTS, Folder, joined, parents
 from idunno.planner.projects.private_files import DATA, PAGES, private_files
 
@@ -55,6 +56,7 @@ def named_files(folder: Folder, modules: Sequence[str], code: CodePaths, variabl
     names = FileNames(folder.files)
     while True:
         ends = {word.replace("\\", "/").rpartition("/")[2].lower() for word in words}
+        found |= _store_files(folder, words)
         found |= {name for name in folder.files if posixpath.basename(name).lower() in ends}
         for pattern in {re.sub(r"^([.*]*/)+", "", joined(one)) for one in patterns} - own:
             if re.search(r"^[^\[]*\w", pattern) and pattern.removesuffix("/*") not in own:
@@ -80,6 +82,20 @@ def _small_files(folder: Folder, modules: Sequence[str], words: set[str], opened
         if is_named and not _WRITTEN.search(name) and path.stat().st_size <= SMALL_BYTES_MAX:
             found.add(name)
     return found
+
+
+def _store_files(folder: Folder, words: set[str]) -> set[str]:
+    """Those of each store whose folder is named. Chroma without its database is silently empty."""
+    ends = {posixpath.basename(word.rstrip("/")) for word in words}
+    entries = defaultdict[str, set[str]](set)
+    for path in (*folder.files, *folder.folders):
+        parent, _, name = path.rpartition("/")
+        if parent and posixpath.basename(parent) in ends:
+            entries[parent].add(name)
+    members = {
+        f"{parent}/{name}" for parent, names in entries.items() for store in folder_stores_in(names) for name in store
+    }
+    return {name for name in folder.files if not members.isdisjoint((name, *parents(name)))} if members else set()
 
 
 def _words(texts: Sequence[str]) -> set[str]:

@@ -135,3 +135,12 @@ def test_a_migration_counts_only_where_it_runs():
 def test_a_redeploy_does_not_lose_a_file_that_it_uses(code, names):
     previous = Previous("python", frozenset([*LOCAL, "a.key"]))
     assert refused({"model.py": PREDICT + code, "a.key": ""}, previous=previous) == names
+
+
+@pytest.mark.parametrize("folder", ["index", "data/index"])
+def test_a_store_is_sent_whole_if_the_app_names_its_folder(folder):
+    store = {f"{folder}/chroma.sqlite3": "", f"{folder}/1a11a17e-b304-4dcb-97d2-14cc67d7ac6c/header.bin": ""}
+    others = {f"{folder}/users.db": "", f"{folder}/users.db-wal": "", "old/chroma.sqlite3": ""}
+    app = f"{FLASK}import chromadb\nchromadb.PersistentClient('./{folder}/')"
+    assert sent(find(store | others | {"app.py": app})) == {"app.py", *store}
+    assert f"{folder}/chroma.sqlite3" not in sent(find({".gitignore": "*.sqlite3"}))
