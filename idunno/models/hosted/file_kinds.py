@@ -10,6 +10,8 @@ import re
 from enum import IntEnum
 from typing import Final
 
+from idunno.models.known.store_layouts import UUID
+
 
 class Kind(IntEnum):
     """In the order of their worth."""
@@ -25,7 +27,6 @@ TEMPORARY: Final = Kind.TEMPORARY
 DATA: Final = Kind.DATA
 
 FOLDERS_CACHED_MAX: Final = 4096
-UUID: Final = r"[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}"
 _OF_THE_NODE: Final = dict.fromkeys(("idunno-output.jsonl", ".idunno-refusals", ".libraries"), DROPPED)
 """In the sandbox's home."""
 _SYSTEM: Final = {

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-from idunno.models.hosted.file_kinds import UUID
+UUID: Final = r"[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}"
 
 
 class Layout(NamedTuple):

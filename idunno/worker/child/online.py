@@ -17,6 +17,7 @@ class OnlineRequests:
     def __init__(self, channel: ProcessChannel | None, channels: ProcessChannels) -> None:
         self._channel, self._channels = channel, channels
         self.holds = Holds(channel.activity if channel else None)
+        self._last_s = 0.0  # at its exit
 
     @property
     def has_channel(self) -> bool:
@@ -26,7 +27,7 @@ class OnlineRequests:
     def last_s(self) -> float:
         """As Runner.last_request_s. The process writes no time during a call of its model."""
         if self._channel is None:
-            return 0.0
+            return self._last_s
         written_s = self._channel.activity.last_s
         return max(written_s, asyncio.get_running_loop().time()) if self.has_request else written_s
 
@@ -112,6 +113,7 @@ class OnlineRequests:
     def end(self) -> None:
         """The process has exited."""
         if self._channel is not None:
+            self._last_s = self.last_s
             self._channels.ended(self._channel)
             self._channel.close()
             self._channel = None

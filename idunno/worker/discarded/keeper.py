@@ -256,6 +256,7 @@ async def _until_inspected(processes: list[AppProcess]) -> None:
 
 async def _retire(process: AppProcess) -> None:
     assert process.runner is not None
+    process.lacks_files = True
     await process.runner.retire(reasons.KEPT_FILES)
 
 

@@ -36,6 +36,7 @@ class AppProcess:
     is_inspected: asyncio.Event = field(default_factory=asyncio.Event)
     has_loaded: bool = False
     is_web: bool = False
+    lacks_files: bool = False  # it is stopped because a volume has those of another process
     _on_disk: asyncio.Lock = field(default_factory=asyncio.Lock)  # held while its folder or record changes
     _clean_ns: int = 0  # its container had no data when its files had last changed at this time
 
@@ -46,6 +47,13 @@ class AppProcess:
     @property
     def has_exited(self) -> bool:
         return self.runner is None or not self.runner.alive
+
+    @property
+    def has_only_stood_in(self) -> bool:
+        """An app that saves at its exit gets its volume after the next process has started. Without
+        a request, that one saves an empty state, which nobody should be told to put back."""
+        has_had_request = self.runner is None or self.runner.last_request_s > 0
+        return self.lacks_files and self.is_web and not (has_had_request or self.record.has_data)
 
     @property
     def changed_ns(self) -> int:

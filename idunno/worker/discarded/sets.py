@@ -107,7 +107,10 @@ class DiscardedSets:
 
     async def _inspect(self, process: AppProcess) -> None:
         found = await self._inspected(process, process.record.ended_ms or self._wall_ms())
-        self.records[found.name] = process.record = record = _ended(process.record, found)
+        record = _ended(process.record, found)
+        if process.has_only_stood_in:
+            record = replace(record, has_data=False, awaits_volume=False)
+        self.records[found.name] = process.record = record
         if record.files or record.lent_by or record.offered_to:
             await self._shelf.store(record.name)
         if record.files and not record.lent_by:

@@ -93,6 +93,19 @@ async def test_a_start_waits_for_what_a_stopping_process_saves():
         assert site.kept == "first"
 
 
+@pytest.mark.parametrize("requests", [0, 1])
+async def test_what_a_process_without_the_kept_files_saves_is_data_only_after_a_request(requests):
+    async with Site() as site:
+        old, new = site.start(), site.start("new")
+        await site.serve(new, requests)
+        for process in (old, new):
+            process.folder.written = data("state.pkl")
+            await site.end(process, is_clean=True)
+            await site.keeper.keep_now("m")
+        record = site.sets.records["new"]
+        assert (site.kept, record.files, record.has_data) == ("first", ["state.pkl"], bool(requests))
+
+
 async def test_a_replacement_learns_of_a_write_during_its_load():
     async with Site() as site:
         old = site.start()
