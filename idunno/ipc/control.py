@@ -316,6 +316,8 @@ class Loaded(msgspec.Struct, frozen=True, tag="loaded"):
     device: DeviceUse | None = None
     # The owner's variable that sets its threads instead of `Load.threads`.
     threads_variable: Annotated[str, msgspec.Meta(pattern=r"\A[A-Z_]{0,40}\Z")] = ""
+    # Its worker sets this: it has written files that would be kept, perhaps for synthetic rows.
+    has_written: bool = False
 
 
 class Surveyed(msgspec.Struct, frozen=True, tag="surveyed"):

@@ -135,8 +135,8 @@ class Jobs:
     def end_loan(self, loaded_ns: int) -> bool:
         return taking.end_loan(self._folder, loaded_ns)
 
-    def after_load(self, volume: str) -> None:
-        baselines.after_load(self._folder, Path(volume) if volume else None)
+    def after_load(self, volume: str) -> bool:
+        return baselines.after_load(self._folder, Path(volume) if volume else None)
 
     def summary(self, loaded_ns: int) -> sets.Summary:
         return sets.summary(self._folder, loaded_ns)

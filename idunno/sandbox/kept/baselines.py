@@ -78,20 +78,22 @@ def before_load(folder: Path) -> None:
     Baseline(now.stamps, list(now.stamps), since_ns=now.newest_ns).record(folder)
 
 
-def after_load(folder: Path, volume: Path | None) -> None:
-    """`volume`: the one that has a loan to the process."""
+def after_load(folder: Path, volume: Path | None) -> bool:
+    """`volume`: the one that has a loan to the process. Returns whether the load wrote data."""
     layer, before = Layer.of(folder), Baseline.of(folder, 0)
     loan = None if volume is None else Loan.of(volume)
     now = Listing(folder, loan.whereabouts(layer.bases, volume).lent if loan else {})
-    baseline = before
+    baseline, data = before, {}
     if not now.has_converted():
         earlier, kinds = before.stamps or {}, layer.kinds
         written = (path for path in now.sizes if now.stamps[path] != earlier.get(path))
-        digests = _digests(folder, {path: now.sizes[path] for path in written if kinds.of(path) is DATA})
+        data = {path: now.sizes[path] for path in written if kinds.of(path) is DATA}
+        digests = _digests(folder, data)
         baseline = Baseline(now.stamps, list(filter(now.has, before.shipped)), dict(digests), since_ns=now.newest_ns)
     obsolete = [] if volume is None else _obsolete(deleted.read(volume / FILES), folder, layer, set(before.shipped))
     baseline._replace(has_loaded=True, obsolete=obsolete).record(folder, syncs=volume is not None)
     _await_tick(folder / BASELINE, now.newest_ns)
+    return any(data.values())
 
 
 def _obsolete(names: set[str], folder: Path, layer: Layer, shipped: set[str]) -> list[str]:

@@ -21,6 +21,7 @@ from idunno.sandbox.kept.layers import opened_root
 from idunno.sandbox.kept.loans import Loan, kept_in
 from idunno.sandbox.kept.moving import NOT_THERE, handle, opened, opened_path
 from idunno.sandbox.kept.names import joined, parents_of
+from idunno.sandbox.kept.stores import JOURNALS
 from idunno.sandbox.kept.survey import Survey
 from idunno.sandbox.kept.taking import has_begun
 from idunno.sandbox.volumes import trees
@@ -56,7 +57,7 @@ class Sizes(NamedTuple):
 
     volume_bytes: int
     other_bytes: int = 0  # of the layer's files that are not kept
-    lent_files: int = 0
+    lent_files: int = 0  # without journals, which come and go
 
 
 @contextmanager
@@ -171,7 +172,7 @@ def _sizes(volume: Path) -> Sizes:
         kept_bytes, other_bytes, count = trees.ByteCount(), 0, 0
         for path, kept in lent.survey.kept.walk():
             with suppress(*NOT_THERE), opened(lent.root, path) as folder:
-                count += len(kept.files)
+                count += sum(not name.endswith(JOURNALS) for name in kept.files)
                 for name in (*kept.files, *kept.folders):
                     try:  # `suppress` costs as much as the system call
                         kept_bytes.add(os.lstat(name, dir_fd=folder))

@@ -218,8 +218,10 @@ class ChildRunner:
         process.call_s = request.timeouts.call_s or call_timeout_s(loaded.signature)
         self._exchange.total_s = 0.0
         self._cpu_use = CpuUse(self.pid, sandbox.container_usage, counts_waits=not process.is_web)
+        if role.is_standby:  # a first call imports and compiles, and what it writes is no user's data
+            await self.self_test(timeout_s=LOAD_S)
         try:
-            await self._writes.on_loaded(loaded)
+            loaded = replace(loaded, has_written=await self._writes.on_loaded(loaded))
         except DiskFailed:
             if self.alive:  # else its end is the better reason
                 raise

@@ -84,14 +84,14 @@ class SetFolder:
         trees.write_atomically(self.path / RECORD, msgspec.json.encode(record).decode())
         trees.sync(self.path.parent)
 
-    async def after_load(self, volume: Path | None) -> None:
+    async def after_load(self, volume: Path | None) -> bool:
+        """As `baselines.after_load`."""
         from idunno.sandbox.kept import baselines
 
-        if await self._has_subordinate_ids():
-            async with _helper_for(self.path) as helper:
-                await helper.call("after_load", str(volume or ""))
-        else:
-            await on_disk(lambda: baselines.after_load(self.path, volume))
+        if not await self._has_subordinate_ids():
+            return await on_disk(lambda: baselines.after_load(self.path, volume))
+        async with _helper_for(self.path) as helper:
+            return bool(await helper.call("after_load", str(volume or "")))
 
     async def summary(self, loaded_ns: int) -> Summary:
         from idunno.sandbox.kept import sets

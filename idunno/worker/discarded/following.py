@@ -93,11 +93,11 @@ class _Writes(Writes):
         sandbox.before_removal.append(partial(self._sets.on_exit, process))
         await on_disk(partial(sandbox.folder.use, partial(process.folder.mark, process.record)))
 
-    async def on_loaded(self, loaded: Loaded) -> None:
+    async def on_loaded(self, loaded: Loaded) -> bool:
         process, volume = self._process, self._sandbox.volume
         if not self._runner.alive:  # it has served nothing, and its folder may be gone
-            return
-        await process.folder.after_load(None if volume is None else Path(volume.files).parent)
+            return False
+        has_written = await process.folder.after_load(None if volume is None else Path(volume.files).parent)
         has_several = self._is_model_py and loaded.signature is not None and loaded.signature.processes > 1
         is_stateless = process.record.is_stateless or has_several
         process.record = replace(process.record, loaded_ns=time.time_ns(), is_stateless=is_stateless)
@@ -106,6 +106,7 @@ class _Writes(Writes):
         process.has_loaded = True
         self._sets.on_change(process.record.model)
         await self._sets.keeper.before_serving(process)
+        return has_written and self._is_model_py and volume is None and not is_stateless
 
     async def unsaved(self) -> list[str]:
         return await self._sets.keeper.refused_files(self._process)

@@ -40,8 +40,9 @@ class OwnFolder:
 class Writes:
     """What follows the files that one process writes. The default: nothing does."""
 
-    async def on_loaded(self, loaded: Loaded) -> None:
-        """Raises IdunnoError."""
+    async def on_loaded(self, loaded: Loaded) -> bool:
+        """Returns `Loaded.has_written`. Raises IdunnoError."""
+        return False
 
     async def unsaved(self) -> list[str]:
         """As `Runner.unsaved_files`."""

@@ -216,8 +216,11 @@ class VersionSetup:
                 await self._replay_on(process, replay)
                 process = self._loader.reserve_again(version.key)
         self._prepare_standby()
+        is_probed = version.signature is None
         await self._loads.load_first(process)
         await self._store_signature(process)
+        if is_probed and self._starter.has_written:  # a file with synthetic rows must not be kept
+            process = await self._load_again(process)
         if replay is not None and not replay.has_rows:
             self.replay = replay.conclude(version.signature)
         return process
@@ -234,14 +237,16 @@ class VersionSetup:
             self._starter.begin_standby(first_load)
 
     async def _replay_and_keep(self, process: Process, replay: PendingReplay) -> Process:
-        version = self._version
         await self._loads.load_first(process, is_private=True)
         await self._replay_on(process, replay)
         if process.is_alive:
             process.runner.activate(process.signature)
             return process
-        successor = self._loader.reserve_again(version.key)
-        await version.processes.end([process], reasons.CHECK_DONE)
+        return await self._load_again(process)
+
+    async def _load_again(self, process: Process) -> Process:
+        successor = self._loader.reserve_again(self._version.key)
+        await self._version.processes.end([process], reasons.CHECK_DONE)
         await self._loads.load_first(successor)
         return successor
 

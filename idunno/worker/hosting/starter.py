@@ -54,6 +54,7 @@ class ProcessStarter:
         self.spare: Spare | None = None  # what has the imports for the first process; None: nothing
         self.load_ms = 0  # of the last load, as in control.Loaded
         self.device: DeviceUse | None = None  # likewise
+        self.has_written = False  # likewise
         self._spec, self._code = PLAIN_PROCESS, ModelCode()
         self._is_writable = self._may_fall_back = self._is_of_first_release = False
 
@@ -107,8 +108,7 @@ class ProcessStarter:
             request = _with_settings(Load(folder, runtime, threads, signature), spec.settings, self._key[0])
             role = ProcessRole(*self._key, is_writable=self._is_writable, settings=spec.settings, is_standby=True)
             loaded = await runner.load(request, role, timeout_s=LOAD_S)
-            await runner.self_test(timeout_s=LOAD_S)  # a first call imports and compiles
-            return loaded.signature
+            return None if loaded.has_written else loaded.signature
 
         self.standby.begin(self._processes, threads, partial(self._runners.take, spec), load)
 
@@ -163,6 +163,7 @@ class ProcessStarter:
         if is_main:
             self._threads.make_main(process)
         self.load_ms, self.device, self._threads.variable = loaded.took_ms, loaded.device, loaded.threads_variable
+        self.has_written = loaded.has_written
         if loaded.signature is not None:
             process.signature = self._version.signature_file.completed(loaded.signature)
             self._threads.processes_allowed = loaded.signature.processes

@@ -215,6 +215,7 @@ class HeldVolume:
         return self.writer.quota.size > self.holding.limit
 
     def _on_size(self) -> None:
+        self._copied_files = min(self._copied_files, self.writer.lent_files)  # the app has deleted some
         if self.writer.lent_files > self._copied_files and self._now_s() >= self._early_copy_s:
             self._needs_copy.set()
         if self.holding.is_current and self._is_full() != self.holding.record.is_full:

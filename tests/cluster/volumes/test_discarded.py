@@ -2,6 +2,7 @@
 
 import pytest
 
+import idunno
 from idunno.base.errors import PermissionDenied
 from tests.cluster.harness import CommandFailed, until
 from tests.cluster.users import log_in
@@ -144,3 +145,22 @@ def test_sets_are_only_for_those_who_may_have_the_secrets_of_their_version(clust
         bob.deploy(app.name, app.project, web="app:app")
         assert bob.discarded(app.name) == []
         bob.undeploy(app.name)
+
+
+LOGGING_MODEL = """
+def predict(batch):
+    with open("predictions.csv", "a+") as file:
+        file.write("row\\n" * len(batch))
+        file.seek(0)
+        return [len(file.readlines())] * len(batch)
+"""
+
+
+def test_a_model_keeps_the_rows_of_its_users_and_no_synthetic_ones(cluster, tmp_path):
+    (tmp_path / "model.py").write_text(LOGGING_MODEL)
+    with idunno.connect(str(cluster.directory)) as client:
+        client.deploy("logging", tmp_path, workers=1)
+        assert client.predict("logging", [1.5]).outputs == [1]
+        cluster.command("restart", "logging")
+        assert client.predict("logging", [1.5]).outputs == [2]
+        client.undeploy("logging", delete_volume=True)
