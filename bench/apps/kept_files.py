@@ -12,7 +12,7 @@ running  The app with uploads: its longest response time in a deploy, and the CP
          one of the copies that are due every three minutes.
 load     A restart of a small `model.py`, against the source in CHECKOUT if that is given.
 
-Times are medians, and CPU times are in brackets. It takes about 15 minutes. With --quick it takes
+Times are medians, and CPU times are in brackets. It takes about 20 minutes. With --quick it takes
 2, with a tenth of the files, and periods without such a copy. --container needs what
 `scripts/test --containers` installs.
 """
@@ -207,7 +207,8 @@ def show_running(node: UploadsNode, options: argparse.Namespace) -> None:
     period_s = QUICK_PERIOD_S if options.quick else COPY_S
     show("idle node without a running app", f"{node.percent(lambda: None, period_s / 3):.2f} % of a core")
     with node.app("uploads", options.files):
-        time.sleep(period_s / 3)  # the first copies come early
+        settling = node.percent(lambda: None, period_s + period_s / 3)  # the files are compared once more
+        show("in the first minutes after the last change", f"{settling:.2f} % of a core")
         show(f"idle with {options.files:,} uploads", f"{node.percent(lambda: None, period_s):.2f} % of a core", "1 %")
         show("longest wait in a deploy", f"{node.longest_wait_s('uploads'):.2f} s")
         busy = node.percent(partial(node.call, "uploads", "?uploads,0,1"), period_s)

@@ -39,8 +39,10 @@ COPY_S: Final = 180.0
 FIRST_COPY_S: Final = 30.0
 """After the volume is opened, and after a copy has failed once."""
 NEW_FILE_S: Final = 5.0
-NEW_FILE_FACTOR: Final = 20
-"""A new kept file is copied this long after the last copy, or after this multiple of its time."""
+SLOW_COPY_S: Final = 2.0
+SLOW_COPY_FACTOR: Final = 20
+"""A new kept file is copied NEW_FILE_S after the last copy. After a slow one, it waits for this
+multiple of its time."""
 CHECK_S: Final = 5.0
 EXIT_CHECK_S: Final = 0.25
 ROLLOUT_COPY_S: Final = 300.0
@@ -262,7 +264,8 @@ class HeldVolume:
                 if had_error or not await self._copies.is_current():
                     await self._copy(self.writer.paused)
                 pause_s, self._copied_starts = COPY_S, ended
-                self._early_copy_s = self._now_s() + max(NEW_FILE_S, NEW_FILE_FACTOR * (self._now_s() - began_s))
+                took_s = self._now_s() - began_s
+                self._early_copy_s = self._now_s() + (SLOW_COPY_FACTOR * took_s if took_s > SLOW_COPY_S else NEW_FILE_S)
             except IdunnoError:  # it is reported
                 pause_s = COPY_S if had_error else FIRST_COPY_S
 
