@@ -25,7 +25,7 @@ async def test_each_process_gets_the_same_empty_folder_once_the_previous_one_is_
     first.make("")
     waiting = asyncio.create_task(folders.fixed("notes"))
     await folders.remove_leftovers()
-    assert os.listdir(first.own) == ["tmp"]
+    assert not os.listdir(first.own)
     assert not waiting.done()
     await first.remove()
     assert (await waiting).own == killed.own == f"{tmp_path}/sandboxes/volume-notes/own"
