@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
 from idunno.base.errors import Conflict
 from idunno.base.ids import application_named
 from idunno.base.text import some_of
-from idunno.features.discarded.api import Settled
 from idunno.features.schedules.api import ScheduleSpec
 from idunno.features.streams.api import StreamSpec
 from idunno.models.hosted.config import ModelConfig
 from idunno.scheduler.api.applications import Removal, StoredModel
+
+if TYPE_CHECKING:
+    from idunno.features.discarded.api import Settled
 
 SETTINGS: Final = "settings"
 VOLUME: Final = "volume"

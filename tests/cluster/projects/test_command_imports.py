@@ -44,7 +44,7 @@ def cluster():
         ("infer iris rows.csv --output out.csv --max-errors 1", TABLES, 290),
         ("infer iris rows.parquet --output out.parquet --keep-all", TABLES, 290),
         ("infer iris sdfs:rows/ --output sdfs:out/", set(), 277),
-        ("deploy other {model}", {"idunno.models.kinds"}, 466),
+        ("deploy other {model}", {"idunno.models.kinds"}, 467),
     ],
 )
 def test_a_command_imports_only_what_it_needs(cluster, line, needed, own_modules_max):

@@ -36,6 +36,7 @@ def test_an_owner_gets_earlier_files_back(tmp_path):
         for stop, consistency in ((cluster.down, "clean"), (lambda: cluster.kill("n1"), "killed")):
             owner.post("add")
             stop()
+            cluster.until_ports_are_free("n1")
             cluster.up()
             owner.post("add")
             assert owner.fresh_consistency(consistency) == consistency
