@@ -11,7 +11,10 @@ import pytest
 from tests.unit.source_files import TOP, files_of_a_models_process, module_of
 
 PYTHON = TOP.parent / ".venv-pythons/3.11/bin/python"
-WITH_OWN_LIBRARIES = ("idunno.runtimes.", "idunno.plugins.runtimes.", "idunno.runner.datasets.delta.")
+WITH_OWN_LIBRARIES = (
+    *("idunno.runtimes.", "idunno.plugins.runtimes.", "idunno.runner.datasets.delta."),
+    *(f"idunno.sandbox.migrations.{name}" for name in ("copies", "databases", "migrating")),  # Django
+)
 IMPORT = """
 import importlib, sys
 assert sys.version_info[:2] == (3, 11)

@@ -77,7 +77,7 @@ class VolumeService:
 
     async def _copy(self, call: Call[api.ByCopy]) -> api.StoredCopy:
         volume = await self._owned(call)
-        if not call.request.copy and volume.is_open:  # else nothing was written since its last copy
+        if not call.request.copy and volume.is_written:  # else nothing was written since its last copy
             await self._copy_now(volume, left_s(call))
             volume = await self._owned(call)
         copy = kept_copy(volume, call.request.copy or volume.source)

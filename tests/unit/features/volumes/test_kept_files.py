@@ -1,6 +1,6 @@
 """A name gets a volume for the files that its app writes, and loses them only when it is told."""
 
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 
@@ -14,6 +14,7 @@ from idunno.features.canary.service import rolled_back
 from idunno.features.config.service.processes import ClusterSettings
 from idunno.features.volumes.core import moves
 from idunno.features.volumes.core.views import state_of, volume_info
+from idunno.features.volumes.service.handlers import VolumeService
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.replication import FREE, SINGLE
 from idunno.models.hosted.volumes import KEEPS_SINCE
@@ -269,3 +270,16 @@ def test_an_unused_volume_takes_new_files_only_on_its_own_node(world):
     assert refused(world, KEEP, node(N2)) is Conflict
     world.do(KEEP, node(N1))
     assert (now(world), has_volume(world)) == (before, True)
+
+
+async def test_a_get_asks_the_holder_for_a_copy_before_the_first_files_are_in_the_volumes_folder(world):
+    async def copy_now(*_):
+        by_holder(world, v.OpenVolume)
+        by_holder(world, v.RecordCopy, stored_copy(world))
+
+    world.do(KEEP, node(N1))
+    service = Mock(_owned=AsyncMock(side_effect=lambda call: volume(world)), _copy_now=copy_now)
+    service._node.now_ms.return_value = world.now_ms
+    call = Mock(request=Mock(copy=0), deadline=None)
+    with patch("idunno.features.volumes.service.handlers.left_s"):
+        assert (await VolumeService._copy(service, call)).info.number == 1
