@@ -42,6 +42,7 @@ def app(cluster, tmp_path):
     yield app
     cluster.command("undeploy", app.name, "--delete-volume", "--yes")
     until(lambda: not list(cluster.directory.glob("n*/discarded/*")), "the removal of its sets")
+    until(lambda: not problems(cluster), "the next reports of the nodes")
 
 
 def problems(cluster):
