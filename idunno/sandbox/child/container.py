@@ -206,10 +206,10 @@ def send(link: socket.socket, message: object) -> None:
         link.sendall(json.dumps(message).encode() + b"\n")
 
 
-def helper_command(module: str, *arguments: str) -> list[str]:
-    """The command that calls `main` of a module in containers/, with only the standard library."""
+def helper_command(module: str, *arguments: str, package: str = "containers") -> list[str]:
+    """The command that calls `main` of a module in sandbox/, with only the standard library."""
     root = os.path.dirname(os.path.dirname(os.path.abspath(idunno.__file__)))
-    code = f"import sys; sys.path.append(sys.argv[1]); from idunno.sandbox.containers.{module} import main; main(*sys.argv[2:])"
+    code = f"import sys; sys.path.append(sys.argv[1]); from idunno.sandbox.{package}.{module} import main; main(*sys.argv[2:])"
     return [sys.executable, "-I", "-S", "-c", code, root, *arguments]
 
 

@@ -56,6 +56,7 @@ class VolumeMount(NamedTuple):
     process: str = ""  # the name that its loan has for the process
     keeps: bool = False  # the process gets the kept files
     home: str = ""  # as in VolumeRecord
+    sender: int | None = None  # the socket for MOUNTED (secondary/messages.py); None: plain folders
 
     @property
     def folder_name(self) -> str:

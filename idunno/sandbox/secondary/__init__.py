@@ -1,0 +1,1 @@
+"""The helper processes that keep a volume's secondary current (decision 126)."""

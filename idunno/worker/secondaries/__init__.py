@@ -1,0 +1,1 @@
+"""Pairs each volume with a secondary, and promotes that (decision 126)."""
