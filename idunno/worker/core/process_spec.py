@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import socket
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -90,6 +91,7 @@ class ProcessSpec:
     volume: VolumeMount | None = None  # for `settings.volumes`
     caller: str = ""  # its deployment, for `settings.links`
     cards: Cards = NO_CARDS  # those of its container; `gpu` is for a model in the sandbox
+    open_gate: Callable[[], socket.socket] | None = None  # a new socket for an `ipc.gate.Gate`
 
     @property
     def fits_spare(self) -> bool:
