@@ -12,13 +12,14 @@ If the socket ends, nothing leaves any more.
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import mmap
 import os
 import socket
 import struct
 import time
 from typing import Final
+
+from idunno.base.memory_files import fix_size, memory_file
 
 ALWAYS: Final = 2**64 - 1
 """The safe position and the end of the lease while no secondary can be promoted."""
@@ -38,9 +39,8 @@ class GatePage:
     """The sender's end of all gates. They are shut until the first `set_safe`."""
 
     def __init__(self) -> None:
-        self._descriptor = os.memfd_create("gate", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
-        os.ftruncate(self._descriptor, _PAGE_BYTES)
-        fcntl.fcntl(self._descriptor, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW)
+        self._descriptor = memory_file("idunno-gate")
+        fix_size(self._descriptor, _PAGE_BYTES)
         self._numbers = memoryview(mmap.mmap(self._descriptor, _PAGE_BYTES)).cast("Q")
 
     def set_logged(self, position: int) -> None:
