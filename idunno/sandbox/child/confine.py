@@ -24,11 +24,11 @@ from idunno.sandbox.child import system_calls
 _CREATE_RULESET, _ADD_RULE, _RESTRICT_SELF = 444, 445, 446
 _PR_GET_SECCOMP, _PR_SET_SECCOMP, _PR_SET_NO_NEW_PRIVS = 21, 22, 38
 _EXECUTE, _WRITE_FILE, _READ_FILE, _READ_DIR, _MAKE_SOCKET = 1, 2, 4, 8, 1 << 9
-_TRUNCATE, _IOCTL_DEV = 1 << 14, 1 << 15
+_MAKE_PIPE, _MAKE_DEVICE, _TRUNCATE, _IOCTL_DEV = 1 << 10, 1 << 6 | 1 << 11, 1 << 14, 1 << 15
 _CONNECT_TCP: Final = 2
 _SECCOMP: Final = {"x86_64": 317, "aarch64": 277}
 _SET_MODE_FILTER, _NEW_LISTENER, _WAIT_KILLABLE = 1, 1 << 3, 1 << 5
-_DENIED_RIGHTS: Final = _EXECUTE | 1 << 6 | _MAKE_SOCKET | 1 << 10 | 1 << 11 | _IOCTL_DEV
+_DENIED_RIGHTS: Final = _EXECUTE | _MAKE_DEVICE | _MAKE_SOCKET | _MAKE_PIPE | _IOCTL_DEV
 """Executing, and creating devices, sockets or pipes: the node opens what a process leaves."""
 _CAP_DAC_READ_SEARCH: Final = 1 << 2
 _NVIDIA_STATE: Final = (
@@ -125,6 +125,15 @@ def confine(
         nvidia=is_nvidia,
     )
     install_filter(program)
+
+
+def confine_files(folders: Iterable[str]) -> None:
+    """Restrict a helper of the node to the files below `folders`. It keeps its capabilities, and
+    must have imported its modules, and started no thread. Without Landlock, or with one that would
+    forbid moves, it does nothing: the helper's own checks come first. Raises OSError."""
+    if landlock_version() >= 2:
+        _call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
+        _restrict((), (), folders, _EXECUTE | _MAKE_DEVICE | _IOCTL_DEV, (), may_connect=True)
 
 
 def install_filter(program: bytes) -> None:

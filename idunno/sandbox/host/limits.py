@@ -18,6 +18,7 @@ from idunno.base.tasks import until_beat_s
 from idunno.sandbox.caches.plan import EXCESS_BYTES_MAX, CachePlan
 from idunno.sandbox.child.container_usage import Usage
 from idunno.sandbox.host.folders import stored_bytes
+from idunno.sandbox.volumes.layout import DISK_RESERVE as DISK_RESERVE
 
 MEMORY_BYTES_PER_S: Final = 6 * 1024**3
 DISK_BYTES_PER_S: Final = 2 * 1024**3
@@ -26,8 +27,6 @@ POLL_MIN_S: Final = 0.01
 BUSY_S: Final = 0.2
 IDLE_S: Final = 1.0
 """The polling intervals for a process that has used CPU time since the last check, or none."""
-DISK_RESERVE: Final = 1024**3
-"""The free bytes that no process may take, because the node's log needs them."""
 CACHE_MARGIN: Final = 2 * 1024**3
 """Caches leave this much more free than the file store does: they grow between two measurements."""
 DISK_QUOTA_MIN: Final = 16 * 1024**2

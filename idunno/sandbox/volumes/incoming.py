@@ -16,7 +16,7 @@ from typing import BinaryIO, Final
 from idunno.base.os_errors import exists
 from idunno.formats.volume_copies import PIECE_BYTES_MAX, PLACES_FILE
 from idunno.sandbox.volumes import owners, packing, places, trees
-from idunno.sandbox.volumes.layout import FILES
+from idunno.sandbox.volumes.layout import FILES, TRASH
 
 INCOMING: Final = "incoming"
 REPLACED: Final = "replaced-"
@@ -75,7 +75,7 @@ def finish_exchange(folder: Path, request: str) -> bool:
 
 
 def leftovers(folder: Path) -> list[Path]:
-    return [*folder.glob(INCOMING), *folder.glob(f"{REPLACED}*")]
+    return [*folder.glob(INCOMING), *folder.glob(f"{REPLACED}*"), *folder.glob(TRASH)]
 
 
 def _replaced(folder: Path, request: str) -> Path:

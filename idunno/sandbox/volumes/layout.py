@@ -5,12 +5,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+DISK_RESERVE: Final = 1024**3
+"""The free bytes that no process may take, because the node's log needs them."""
+
 VOLUMES: Final = "volumes"
 """In a node's directory. It has a folder MODEL.ID.EPOCH for each volume, with the names below."""
 FILES: Final = "files"
 """Only this is in the app's reach."""
 MIRROR: Final = "mirror"
 LOCK: Final = "lock"
+TRASH: Final = "trash"
+"""What a secondary's receiver has yet to remove, and its unfinished transaction."""
 LOAN: Final = "loan"
 """Exists while a process has the kept files (sandbox/kept/loans.py)."""
 CLUSTER: Final = "cluster"

@@ -5,6 +5,7 @@ The owner of the top folder is the user of the last process. No process may run 
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 from collections.abc import Iterable
@@ -25,6 +26,16 @@ class Owner(NamedTuple):
 def in_container(own_id: int, root_id: int | None) -> int:
     """`root_id`: that of a container's root; None: the files are the node's."""
     return NO_ID if root_id is None or own_id < root_id else own_id - root_id
+
+
+def set_owner(path: Path | bytes, user: int, group: int, root_id: int, folder: int | None = None) -> None:
+    """The reverse of `in_container`. `folder`: the descriptor to which the path is relative."""
+    try:
+        os.chown(path, root_id + max(0, user), root_id + max(0, group), dir_fd=folder, follow_symlinks=False)
+    except OSError as error:
+        if error.errno != errno.EINVAL:
+            raise
+        os.chown(path, root_id, root_id, dir_fd=folder, follow_symlinks=False)  # this node has fewer subordinate ids
 
 
 def give_to(top: Path, owner: Owner, root_id: int) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import os
 import stat
 from collections.abc import Iterator
@@ -12,7 +11,7 @@ from typing import BinaryIO
 from idunno.formats import volume_copies
 from idunno.formats.volume_copies import FILE, FOLDER, HARD_LINK, LINK, NO_ID, Count, Entry
 from idunno.sandbox.volumes import trees
-from idunno.sandbox.volumes.owners import in_container, usable_mode
+from idunno.sandbox.volumes.owners import in_container, set_owner, usable_mode
 from idunno.sandbox.volumes.parts import Content
 
 
@@ -51,18 +50,9 @@ def unpack(source: BinaryIO, top: Path, root_id: int | None, count: Count = lamb
         if root_id is None or entry.user == NO_ID:
             mode = usable_mode(mode, is_folder=entry.kind == FOLDER)
         else:
-            _set_owner(path, entry, root_id)
+            set_owner(path, entry.user, entry.group, root_id)
         if entry.kind in (FILE, FOLDER):
             path.chmod(mode)
         if entry.kind != FOLDER:
             os.utime(path, ns=(entry.modified_ns, entry.modified_ns), follow_symlinks=False)
     trees.sync_tree(top)
-
-
-def _set_owner(path: Path, entry: Entry, root_id: int) -> None:
-    try:
-        os.lchown(path, root_id + max(0, entry.user), root_id + max(0, entry.group))
-    except OSError as error:
-        if error.errno != errno.EINVAL:
-            raise
-        os.lchown(path, root_id, root_id)  # this node has fewer subordinate ids
