@@ -14,9 +14,9 @@ from typing import Any, Final, NamedTuple
 from idunno.base.ids import BlockId
 from idunno.base.text import some_of
 from idunno.coordinator import backup_file as b
-from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.schema.names import input_of
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Block, held_input
+from idunno.coordinator.state_machine.state import snapshot as snapshots
 from idunno.coordinator.state_machine.state.ledger import FINISHED
 
 NAMED_MAX: Final = 10

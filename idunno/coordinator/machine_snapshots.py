@@ -25,10 +25,10 @@ from idunno.base.ids import BlockId, NodeId
 from idunno.base.tasks import Tasks
 from idunno.consensus.core.voters import names_voters
 from idunno.coordinator.applier import Applier
-from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import CompleteTask, PutSmall, decode_entry
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Block, held_input
+from idunno.coordinator.state_machine.state import snapshot as snapshots
 from idunno.coordinator.state_machine.state.block_checks import small_block
 
 Fetch = Callable[[Sequence[BlockId], Sequence[NodeId]], Awaitable[None]]

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from idunno.base.ids import BlockId, Index, NodeId
 from idunno.base.latency import Timing, timing_of
-from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.machine import Applied, ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import (
@@ -23,6 +22,7 @@ from idunno.coordinator.state_machine.schema.records import (
     TokenRecord,
     UserRecord,
 )
+from idunno.coordinator.state_machine.state import snapshot as snapshots
 from idunno.coordinator.state_machine.state.job_tasks import JobState
 from idunno.coordinator.state_machine.state.ledger import Ledger, LedgerState
 from idunno.coordinator.state_machine.state.namespace import Namespace

@@ -16,10 +16,10 @@ from idunno.consensus.core.events import HardState
 from idunno.consensus.core.messages import Entry as LogEntry
 from idunno.consensus.storage import snapshot_file
 from idunno.consensus.storage.log import Log
-from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import Block
+from idunno.coordinator.state_machine.state import snapshot as snapshots
 from idunno.node.admin.init_and_join import make_cluster
 from idunno.node.directory.config import NodeConfig
 from idunno.node.directory.identity import load_identity

@@ -18,8 +18,8 @@ from bench.cluster.coordinator.cluster import memory_mb
 from idunno.base.ids import BlockId
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, Block
-from idunno.coordinator.state_machine.snapshot import Reader
 from idunno.coordinator.state_machine.state.roster import Roster, RosterState
+from idunno.coordinator.state_machine.state.snapshot import Reader
 
 PIECE_BYTES: Final = 256 * 1024
 

@@ -167,6 +167,18 @@ def _move_volume(command: volumes.MoveVolume, machine: MachineState) -> Iterator
     yield _change(machine, "model.move-volume", command.model, detail)
 
 
+def _drop_secondary(command: volumes.DropSecondary, machine: MachineState) -> Iterator[RecordChange]:
+    if (volume := machine.volumes.find(command.model)) is not None and volume.secondary is not None:
+        yield _change(machine, "model.drop-secondary", command.model, volume.secondary_name)
+
+
+def _promote_secondary(command: volumes.PromoteSecondary, machine: MachineState) -> Iterator[RecordChange]:
+    if (volume := machine.volumes.find(command.model)) is not None:
+        what = "has yielded" if volume.is_yielded else "has failed"
+        detail = f"{volume.secondary_name}, since {volume.holder_name} {what}"
+        yield _change(machine, "model.promote-secondary", command.model, detail)
+
+
 def _replace_files(command: volumes.ReplaceFiles, machine: MachineState) -> Iterator[RecordChange]:
     if command.copy:
         detail = _listed(f"from copy {command.copy}", "with its version" if command.with_rollback else "")
@@ -297,6 +309,8 @@ RULES: Final[dict[type[Any], Rule]] = {
     volumes.KeepFiles: _keep_files,
     volumes.CreateVolume: _plain("model.keep-files", "{c.model}", "for an upload"),
     volumes.MoveVolume: _move_volume,
+    volumes.DropSecondary: _drop_secondary,
+    volumes.PromoteSecondary: _promote_secondary,
     volumes.RestoreVolume: _plain("model.restore-volume", "{c.model}", "from copy {c.copy}"),
     volumes.ReplaceFiles: _replace_files,
     volumes.DeleteCopy: _plain("model.delete-copy", "{c.model}", "copy {c.copy}"),

@@ -123,7 +123,12 @@ def why_volume_is_away(machine: MachineState, model: str) -> str:
     volume = machine.volumes.find(model)
     if volume is None or not volume.is_written or (node := machine.holder_of(model)) is None:
         return ""
+    secondary = machine.roster.find(volume.secondary) if volume.secondary else None
+    if secondary is not None and secondary.presence == "present":
+        return ""  # it takes over by itself
     holder, restore = machine.roster.find(node), f"`idunno volume restore {model}` starts from a copy"
+    if secondary is not None and (holder is None or volume.is_yielded or volume.is_missing):
+        return f"the newest files of its volume are on {secondary.name}, which is away ({secondary.presence}): start that node"
     if holder is None:
         return f"its volume was on {volume.holder_name}, which was removed: {restore}"
     if holder.presence != "present":

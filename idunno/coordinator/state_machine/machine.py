@@ -37,8 +37,8 @@ from idunno.coordinator.state_machine import (
     trust,
     volume_changes,
     volume_replacements,
+    volume_secondaries,
 )
-from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState, audience_of, stored_blocks
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
@@ -49,6 +49,7 @@ from idunno.coordinator.state_machine.schema.length_limits import check_lengths
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, check_not_too_old, held_input
 from idunno.coordinator.state_machine.schema.team_commands import USER
 from idunno.coordinator.state_machine.schema.volumes import VolumeTable
+from idunno.coordinator.state_machine.state import snapshot as snapshots
 from idunno.coordinator.state_machine.state.audit_log import AuditLog
 from idunno.coordinator.state_machine.state.block_references import References
 from idunno.coordinator.state_machine.state.ledger import Ledger
@@ -248,6 +249,7 @@ _APPLY: Final[Handlers] = {
     **config_changes.HANDLERS,
     **volume_changes.HANDLERS,
     **volume_replacements.HANDLERS,
+    **volume_secondaries.HANDLERS,
     **domain_changes.HANDLERS,
     **trust.HANDLERS,
     **audit_rules.HANDLERS,

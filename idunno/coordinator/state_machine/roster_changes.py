@@ -20,6 +20,7 @@ from idunno.coordinator.state_machine.schema.team_commands import MODEL, USER
 from idunno.coordinator.state_machine.state.leaps import VOID_MS, with_leap
 from idunno.coordinator.state_machine.state.roster import TOKEN_KEPT_MS, TOKENS_MAX
 from idunno.coordinator.state_machine.volume_changes import check_removal
+from idunno.coordinator.state_machine.volume_secondaries import drop_removed
 from idunno.models.hosted.config import NO_CONFIG
 
 
@@ -44,6 +45,7 @@ def _remove_node(machine: MachineState, command: c.RemoveNode, caller: Caller) -
     def remove() -> Done:
         check_removal(machine, command.node)
         machine.roster.remove_node(command.node)
+        drop_removed(machine, command.node)
         mark_keys_exposed(machine)
         machine.emit(e.RosterChanged())
         for model in machine.registry.remove_node(command.node, machine.roster.name):

@@ -1,7 +1,8 @@
 """The handlers for volumes (decision 94). The rules of machine.py apply.
 
 Rule 1: While a name has paths or kept files, only its holder is a worker of any of its versions.
-Rule 2: A volume that may be written gets another holder only by a release or a restore.
+Rule 2: A volume that may be written gets another holder only by a release, a restore, or the
+        promotion of its secondary (volume_secondaries.py). A restore never overrules a secondary.
 Rule 3: Only the serving version is in use, and one that is about to replace it.
 """
 
@@ -127,7 +128,7 @@ def confine_to_holder(machine: MachineState, model: str) -> None:
         return
     if machine.holder_of(model) is None and (node := _first_worker(machine, model)) is not None:
         volume = machine.volumes.find(model) or VolumeRecord(model, machine.volumes.new_id(machine.now_ms))
-        machine.volumes.put(_next_epoch(machine, volume, node, volume.source))
+        machine.volumes.put(next_epoch(machine, volume, node, volume.source))
     _unassign_others(machine, model)
 
 
@@ -139,7 +140,7 @@ def set_takeover(machine: MachineState, model: str, takeover: Takeover | None) -
     is_present = takeover is not None and takeover.node in machine.roster.present_nodes()
     if takeover is not None and is_present and (volume is None or volume.holder is None):
         volume = volume or VolumeRecord(model, machine.volumes.new_id(machine.now_ms))
-        volume = _next_epoch(machine, volume, takeover.node, volume.source)
+        volume = next_epoch(machine, volume, takeover.node, volume.source)
     if volume is not None:
         name = takeover.name if takeover is not None and takeover.node == volume.holder else ""
         machine.volumes.put(replace(volume, takeover=name))
@@ -164,19 +165,19 @@ def _unassign_all(machine: MachineState, model: str, *, but: NodeId | None = Non
                 machine.registry.unassign(model, version.version, worker.node, why, machine.roster.name)
 
 
-def _next_epoch(machine: MachineState, volume: VolumeRecord, node: NodeId | None, source: int) -> VolumeRecord:
+def next_epoch(machine: MachineState, volume: VolumeRecord, node: NodeId | None, source: int) -> VolumeRecord:
     name = machine.roster.name(node) if node else ""
     new = VolumeRecord(volume.model, volume.id, volume.epoch + 1, node, name, source=source, copies=volume.copies)
-    return replace(new, keeps=volume.keeps, home=volume.home)
+    return replace(new, keeps=volume.keeps, home=volume.home, promoted_epochs=volume.promoted_epochs)
 
 
 def _change_holder(machine: MachineState, volume: VolumeRecord, node: NodeId | None, source: int) -> Done:
-    machine.volumes.put(_next_epoch(machine, volume, node, source))
-    _start_again(machine, volume.model)
+    machine.volumes.put(next_epoch(machine, volume, node, source))
+    start_again(machine, volume.model)
     return Done()
 
 
-def _start_again(machine: MachineState, model: str) -> None:
+def start_again(machine: MachineState, model: str) -> None:
     _unassign_others(machine, model)
     machine.retry_failed(model)
     machine.emit(e.ModelChanged(model))
@@ -212,7 +213,7 @@ def _keep_files(machine: MachineState, command: v.KeepFiles, caller: Caller) -> 
     _restart_deploy(machine, model, node)
     volume = volume or VolumeRecord(model, machine.volumes.new_id(machine.now_ms))
     if volume.holder != node:
-        volume = _next_epoch(machine, volume, node, volume.source)
+        volume = next_epoch(machine, volume, node, volume.source)
     machine.volumes.put(replace(volume, keeps=True, takeover=command.process, home=command.home))
     _mark_versions(machine, model)
     _unassign_others(machine, model)
@@ -238,9 +239,9 @@ def _create(machine: MachineState, command: v.CreateVolume, caller: Caller) -> D
         return Done(changed=False)
     node = check_creation(machine, model)
     volume = VolumeRecord(model, machine.volumes.new_id(machine.now_ms), keeps=True)
-    machine.volumes.put(_next_epoch(machine, volume, node, 0))
+    machine.volumes.put(next_epoch(machine, volume, node, 0))
     _mark_versions(machine, model)
-    _start_again(machine, model)
+    start_again(machine, model)
     return Done()
 
 
@@ -375,6 +376,13 @@ def check_removal(machine: MachineState, node: NodeId) -> None:
         if volume.is_written and node in machine.roster.present_nodes():
             name = volume.holder_name
             raise Conflict(f"{name} is running, and holds the volume of {volume.model}: `idunno leave {name}` moves it")
+    for volume in machine.volumes.mirrored_by(node):
+        present = machine.roster.present_nodes()
+        if node in present and (volume.is_yielded or volume.holder not in present):
+            raise Conflict(
+                f"{volume.secondary_name} has the newest files of {volume.model}, and is about to take over: "
+                f"try again after that; see `idunno volume show {volume.model}`"
+            )
 
 
 def _move(machine: MachineState, command: v.MoveVolume, caller: Caller) -> Done:
@@ -428,6 +436,12 @@ def check_restore(machine: MachineState, volume: VolumeRecord, number: int) -> V
     """Returns that copy, or for 0 the one that is closest to the lost files. Raises Conflict,
     NotFound."""
     model, holder = volume.model, volume.holder_name
+    if volume.secondary is not None and (volume.is_missing or machine.is_lost(volume)):
+        name = volume.secondary_name
+        raise Conflict(
+            f"{name} has newer files of {model} than any copy, and takes over by itself once it runs: "
+            f"if that machine is lost for good too, let an admin run `idunno remove {name}` first"
+        )
     if volume.is_written and not volume.is_missing and not machine.is_lost(volume):
         raise Conflict(
             f"{holder} holds the volume of {model}, and may have newer files than any copy: "
@@ -474,7 +488,7 @@ def _delete(machine: MachineState, command: v.DeleteVolume, caller: Caller) -> D
             _unassign_all(machine, command.model)
         remove_volume(machine, volume)
         _mark_versions(machine, command.model)
-        _start_again(machine, command.model)
+        start_again(machine, command.model)
         return Done()
 
     return machine.once(command, command.model, caller, delete)

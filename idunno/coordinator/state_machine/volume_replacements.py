@@ -29,7 +29,7 @@ from idunno.coordinator.state_machine.volume_changes import (
     kept_copy,
     store,
 )
-from idunno.models.hosted.volumes import KEEPS_SINCE
+from idunno.models.hosted.volumes import KEEPS_SINCE, SECONDARIES_SINCE
 from idunno.wire.calls import Actor, Role
 
 RESET_PATHS_MAX: Final = 100
@@ -45,6 +45,8 @@ def check_replacement(machine: MachineState, volume: VolumeRecord) -> None:
         raise Conflict(f"{refusal}, because {why}")
     if not volume.is_open or volume.target or volume.is_missing or volume.holder not in machine.roster.present_nodes():
         raise Conflict(f"{refusal}, because its volume is not ready: see `idunno volume show {model}`")
+    if volume.is_yielded:
+        raise Conflict(f"{refusal}, because {volume.secondary_name} is taking over: try again")
     if len(machine.volume_versions(model)) > 1:
         raise Conflict(f"{refusal}, because another version is starting: wait for it, and try again")
 
@@ -93,6 +95,8 @@ def _begin(machine: MachineState, command: v.ReplaceFiles, caller: Caller) -> Do
     def begin() -> Done:
         volume, version = current(machine, command), 0
         check_replacement(machine, volume)
+        if machine.roster.machine_version >= SECONDARIES_SINCE:  # a promotion would bring the old files back
+            volume = volume.in_next_pairing("its files were replaced", machine.now_ms)
         if command.reset:
             check_reset(machine, command.reset)
             return store(machine, replace(volume, replacement=Replacement(caller.request, reset=command.reset)))

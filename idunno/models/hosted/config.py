@@ -46,6 +46,7 @@ _LATER: Final = {
     "cache_size": (10, "a cache size"),
     "sleep_after": (11, "sleep-after"),
     "ephemeral": (11, "ephemeral"),
+    "no_secondary": (12, "no-secondary"),
 }
 """The fields that later versions brought, and what messages call them."""
 MEMORY_MIN: Final = 10**7
@@ -87,6 +88,7 @@ class ModelConfig(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     cache_size: int = 0  # their limit together on one worker, in bytes
     sleep_after: int = 0  # the idle seconds after which its processes end, until the next request
     ephemeral: bool = False  # it keeps no files outside the paths in `volumes`
+    no_secondary: bool = False  # its volume is a plain folder, of which no other node gets each change
 
     def __bool__(self) -> bool:
         return self != NO_CONFIG

@@ -18,6 +18,8 @@ TAKEOVER_SINCE: Final = 11
 """The one from which a new path takes over the files of a process."""
 KEEPS_SINCE: Final = 12
 """The one from which a name gets a volume for the files that its app writes (decision 124)."""
+SECONDARIES_SINCE: Final = 12
+"""The one from which a volume may have a secondary (decision 126)."""
 DISCARDED_DAYS: Final = 14
 """How long a node keeps the files that an ended process has written outside a volume."""
 DISCARDED_SMALL_BYTES: Final = 100 * 10**6

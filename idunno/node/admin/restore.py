@@ -27,8 +27,8 @@ from idunno.coordinator import backup_file as b
 from idunno.coordinator.backup_contents import NAMED_MAX, contents_of, users_of
 from idunno.coordinator.owners import left_out_access
 from idunno.coordinator.refounding import what_is_there
-from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.state_machine.state import snapshot as snapshots
 from idunno.features.secrets.core.sealing import KEY_FILE
 from idunno.node.admin import identity_switch, new_cluster
 from idunno.node.admin.init_and_join import new_record

@@ -22,10 +22,10 @@ from idunno.consensus.log_readmission import PATH as READMISSION_PATH
 from idunno.consensus.storage import snapshot_file as files
 from idunno.consensus.storage.log import Log
 from idunno.coordinator.machine_snapshots import small_blocks
-from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.effects import KeepSmall
 from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX
+from idunno.coordinator.state_machine.state import snapshot as snapshots
 from idunno.node.admin.read_only_disk import ReadOnlyDisk
 from idunno.node.directory.config import load_config
 from idunno.node.directory.identity import BOOT_FILE, Identity, load_identity

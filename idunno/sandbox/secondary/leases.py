@@ -1,10 +1,10 @@
-"""The state of both ends of a volume's stream (decision 126). It is pure: each time is passed in, as
-nanoseconds of that machine's CLOCK_BOOTTIME, which runs on while the machine is suspended.
+"""The state of both ends of a volume's stream (decision 126). It is pure: each time is passed in,
+as nanoseconds of that machine's CLOCK_BOOTTIME, which runs on while the machine is suspended.
 
 Rule 1: From `begin_waiting` until `close`, nothing leaves the app before the secondary has all that
         was logged before it, and only within a lease.
-Rule 2: A lease counts from the sending of a batch, and the secondary counts it from the later moment
-        of its acknowledgement. So it has ended on the holder before the secondary takes over.
+Rule 2: A lease counts from the sending of a batch, and the secondary counts it from the later
+        moment of its acknowledgement. So it ends on the holder before the secondary takes over.
 """
 
 from __future__ import annotations
@@ -18,8 +18,10 @@ MARGIN_NS: Final = 100_000_000
 HEARTBEAT_NS: Final = 500_000_000
 ACKNOWLEDGEMENT_NS: Final = 1_500_000_000
 """A batch that has had no response for this long breaks the stream."""
+FILLING_NS: Final = 10_000_000_000
+"""The same while nothing waits for it: the receiver must start, and its disk may stall."""
 BUSY_MAX_NS: Final = 60_000_000_000
-"""So does one that is this old, however often the secondary has said that it is busy."""
+"""A batch of this age breaks it, however often the secondary has said that it is busy."""
 UNLIMITED: Final = 2**64 - 1
 
 ALONE: Final = "alone"
@@ -104,7 +106,7 @@ class HolderEnd:
     @property
     def heartbeat_ns(self) -> int:
         """When the next batch is due, even if it is empty."""
-        return self._sent_ns + HEARTBEAT_NS if self.is_open else UNLIMITED
+        return self._sent_ns + HEARTBEAT_NS if self.is_open and not self.in_flight else UNLIMITED
 
     @property
     def deadline_ns(self) -> int:
@@ -112,7 +114,8 @@ class HolderEnd:
         if not self.in_flight:
             return UNLIMITED
         sent_ns = self.in_flight[0][1]
-        return min(max(sent_ns, self._heard_ns) + ACKNOWLEDGEMENT_NS, sent_ns + BUSY_MAX_NS)
+        patience_ns = ACKNOWLEDGEMENT_NS if self.state == PAIRED else FILLING_NS
+        return min(max(sent_ns, self._heard_ns) + patience_ns, sent_ns + BUSY_MAX_NS)
 
     def lets_out(self, mark: int, now_ns: int) -> bool:
         """The gate's rule, for output that was made when the position was `mark`."""

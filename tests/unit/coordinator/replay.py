@@ -161,6 +161,24 @@ def _volume_story(world: World, files: tuple[ModelFile, ...]) -> None:
     ):
         world.apply(command, Actor(present[0], Role.NODE))
     _keep_files(world, files, present[0])
+    _promote(world, present[-1])
+
+
+def _promote(world: World, secondary: NodeId) -> None:
+    """The volume of `_keep_files` loses its first secondary, and yields to the next."""
+    if (volume := world.machine.volumes.find("writes")) is None or volume.holder is None:
+        return
+    now = "writes", volume.id, volume.epoch
+    for command, by in (
+        (v.OpenVolume(*now), volume.holder),
+        (v.ReportSecondary(*now, 0, "it is being filled", filling=secondary), volume.holder),
+        (v.AddSecondary(*now, 0, secondary), volume.holder),
+        (v.DropSecondary(*now, 0, "it has restarted"), secondary),
+        (v.AddSecondary(*now, 1, secondary), volume.holder),
+        (v.YieldVolume(*now, 1), volume.holder),
+        (v.PromoteSecondary(*now, 1), secondary),
+    ):
+        world.apply(command, Actor(by, Role.NODE))
 
 
 def _keep_files(world, files, node) -> None:

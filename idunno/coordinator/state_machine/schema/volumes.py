@@ -17,6 +17,8 @@ COPIES_KEPT: Final = 3
 COPY_FILES_MAX: Final = 1_000
 DELETIONS_KEPT: Final = 10_000
 """A holder that has missed more keeps the folder."""
+PROMOTIONS_KEPT: Final = 32
+"""Likewise."""
 
 
 class VolumeCopy(Record, frozen=True):
@@ -68,6 +70,18 @@ class VolumeRecord(Record, frozen=True):
     # These outlast epochs; from version 12 on.
     keeps: bool = False  # the name uses it without any declared path, unless it is ephemeral
     home: str = ""  # the name of the sandbox folder that all its processes get; "": the usual one
+    promoted_epochs: tuple[int, ...] = ()  # those that a promotion has ended, so their folders are obsolete
+    # These are about the secondary of this epoch (decision 126); from version 12 on.
+    secondary: NodeId | None = None  # it has all that has left the app
+    secondary_name: str = ""
+    pairing: int = 0  # of that secondary, or of the next one. It counts from 0 in each epoch
+    is_yielded: bool = False  # the holder runs no process, and waits for the promotion
+    unpaired_ms: int = 0  # since when it has had none, in state machine time; 0: it has one, or never had
+    promoted_pairing: int | None = None  # the holder's files are those that it got in this pairing of the last epoch
+    # These are as in the last ReportSecondary or DropSecondary.
+    no_secondary: str = ""
+    is_obstructed: bool = False
+    filling: NodeId | None = None
 
     @property
     def is_written(self) -> bool:
@@ -95,6 +109,20 @@ class VolumeRecord(Record, frozen=True):
 
     def copy(self, number: int) -> VolumeCopy | None:
         return next((one for one in self.copies if one.number == number), None)
+
+    def in_next_pairing(self, why: str, now_ms: int) -> VolumeRecord:
+        """The volume without a secondary. No command of the present pairing has an effect on it."""
+        return msgspec.structs.replace(
+            self,
+            secondary=None,
+            secondary_name="",
+            pairing=self.pairing + 1,
+            is_yielded=False,
+            unpaired_ms=self.unpaired_ms if self.secondary is None else now_ms,
+            no_secondary=why,
+            is_obstructed=False,
+            filling=None,
+        )
 
     def needs_file(self, name: str) -> bool:
         is_incoming = self.replacement is not None and name in self.replacement.files
@@ -190,11 +218,47 @@ class CreateVolume(Record, frozen=True, tag="create-volume"):
     model: str
 
 
+class InPairing(InEpoch, frozen=True):
+    """A command about one attempt to have a secondary, which lasts as long as its stream."""
+
+    pairing: int
+
+
+class AddSecondary(InPairing, frozen=True, tag="add-secondary"):
+    """The holder has filled this node, and its gate already waits for it."""
+
+    node: NodeId
+
+
+class DropSecondary(InPairing, frozen=True, tag="drop-secondary"):
+    """The holder or the secondary ends this pairing, even if no secondary is recorded yet."""
+
+    why: str = ""
+
+
+class YieldVolume(InPairing, frozen=True, tag="yield-volume"):
+    """The holder runs no process until this pairing ends. Without a secondary, it ends at once."""
+
+
+class PromoteSecondary(InPairing, frozen=True, tag="promote-secondary"):
+    """The secondary has stopped acknowledging, and has synced its files. Unless the holder has
+    yielded, it has also waited until the last lease ran out."""
+
+
+class ReportSecondary(InPairing, frozen=True, tag="report-secondary"):
+    """The holder says why it has no secondary."""
+
+    why: str = ""
+    is_obstructed: bool = False  # it gets none by itself: neither soon, nor at the app's next start
+    filling: NodeId | None = None
+
+
 _OfVersion9 = (
     OpenVolume | RecordCopy | ReportVolume | MoveVolume | AnswerMove | ReleaseVolume | RestoreVolume | DeleteVolume
 )
 _OfVersion10 = ReplaceFiles | EndReplacement | DeleteCopy
-_OfVersion12 = KeepFiles | CreateVolume
+SecondaryCommand = AddSecondary | DropSecondary | YieldVolume | PromoteSecondary | ReportSecondary
+_OfVersion12 = KeepFiles | CreateVolume | SecondaryCommand
 VolumeCommand = _OfVersion9 | _OfVersion10 | _OfVersion12
 SINCE: Final = {
     **dict.fromkeys(get_args(_OfVersion9), 9),
@@ -227,6 +291,10 @@ class VolumeTable:
 
     def held_by(self, node: NodeId) -> list[VolumeRecord]:
         return [record for record in self._records.values() if record.holder == node]
+
+    def mirrored_by(self, node: NodeId) -> list[VolumeRecord]:
+        """Those whose secondary it is."""
+        return [record for record in self._records.values() if record.secondary == node]
 
     def find(self, model: str) -> VolumeRecord | None:
         return self._records.get(model)

@@ -16,10 +16,10 @@ from hypothesis import strategies as st
 
 from idunno.base.errors import Corrupt, DecodeError, Incompatible
 from idunno.base.ids import Index
-from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
+from idunno.coordinator.state_machine.state import snapshot as snapshots
 from tests.support.state_machine import World, machine_from, namespace_state, snapshot_of
 from tests.unit.coordinator.replay import history
 

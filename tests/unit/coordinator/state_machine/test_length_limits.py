@@ -10,9 +10,9 @@ import msgspec
 import pytest
 
 from idunno.base.errors import Exhausted, InvalidArgument
-from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, ModelFile
+from idunno.coordinator.state_machine.state import snapshot as snapshots
 from tests.support.state_machine import ADMIN, ALICE, N1, SYSTEM, World, block, snapshot_of
 from tests.unit.coordinator.state_machine.every_command import COMMANDS, alices_world, tag
 

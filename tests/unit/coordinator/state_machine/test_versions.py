@@ -7,11 +7,11 @@ import pytest
 
 from idunno.base.errors import Conflict, Incompatible
 from idunno.base.ids import Index
-from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.effects import RosterChanged
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION_MIN
+from idunno.coordinator.state_machine.state import snapshot as snapshots
 from idunno.coordinator.state_machine.state.block_checks import small_block
 from idunno.coordinator.state_machine.state.roster import RosterState
 from tests.support.state_machine import ADMIN, BOB, World, genesis, machine_from, snapshot_of
