@@ -21,6 +21,7 @@ from idunno.gateway.access.access import Access
 from idunno.gateway.access.clients import UserClients, no_node
 from idunno.gateway.access.core.keys import Key, Keys, KeyState
 from idunno.gateway.control.messages import Address, AppLink
+from idunno.gateway.gated_connection import ConnectionGate, GatedConnection
 from idunno.gateway.http import config
 from idunno.gateway.http.connection import Connection
 from idunno.gateway.http.guard import Guard
@@ -78,9 +79,10 @@ class AppLinks:
         else:
             self.unused.set()
 
-    def open(self, caller: str, target: str, channel: socket.socket) -> None:
+    def open(self, caller: str, target: str, channel: socket.socket, gate_link: socket.socket | None = None) -> None:
         channel.setblocking(False)
-        asyncio.get_running_loop().add_reader(channel.fileno(), self._accept, (caller, target), channel)
+        gate = None if gate_link is None else ConnectionGate(gate_link)
+        asyncio.get_running_loop().add_reader(channel.fileno(), self._accept, (caller, target), channel, gate)
 
     @contextmanager
     def pausing(self, is_paused: Callable[[str], bool]) -> Iterator[None]:
@@ -93,7 +95,7 @@ class AppLinks:
             for server in self._servers.values():
                 server.is_paused = None
 
-    def _accept(self, ends: tuple[str, str], channel: socket.socket) -> None:
+    def _accept(self, ends: tuple[str, str], channel: socket.socket, gate: ConnectionGate | None) -> None:
         """One connection in each turn of the loop, so that a flood delays nobody else."""
         try:
             data, descriptors, _, _ = socket.recv_fds(channel, 1, 1)
@@ -102,11 +104,13 @@ class AppLinks:
         if not data:  # its container has ended
             asyncio.get_running_loop().remove_reader(channel.fileno())
             channel.close()
+            if gate is not None:
+                gate.queue.close()
         for descriptor in descriptors:
             connection = socket.socket(fileno=descriptor)
             connection.set_inheritable(False)
             if ends in self._servers:
-                self._tasks.begin(self._servers[ends].accept(connection), "connection of an app link")
+                self._tasks.begin(self._servers[ends].accept(connection, gate), "connection of an app link")
             else:
                 connection.close()
 
@@ -150,8 +154,11 @@ class LinkServer(Server):
                 if not isinstance(connection, LinkConnection) or connection.is_busy:
                     connection.abort()
 
-    async def accept(self, connection: socket.socket) -> None:
-        await asyncio.get_running_loop().connect_accepted_socket(partial(LinkConnection, self._site), connection)
+    async def accept(self, connection: socket.socket, gate: ConnectionGate | None) -> None:
+        def new_protocol() -> asyncio.Protocol:
+            return LinkConnection(self._site) if gate is None else GatedConnection(gate, LinkConnection(self._site))
+
+        await asyncio.get_running_loop().connect_accepted_socket(new_protocol, connection)
 
     def _route(self, request: Request) -> Handler:
         """Raises IdunnoError."""

@@ -148,11 +148,11 @@ class Process:
             share=len(self._listen.addresses) + bool(address.cluster),
         )
 
-    def open(self, number: int, key: tuple[str, int], packets: Packets) -> None:
-        self.dispatcher.open(number, key, packets)
+    def open(self, number: int, key: tuple[str, int], packets: Packets, gate: socket.socket | None) -> None:
+        self.dispatcher.open(number, key, packets, gate)
 
-    def open_app_link(self, caller: str, target: str, channel: socket.socket) -> None:
-        self._app_links.open(caller, target, channel)
+    def open_app_link(self, caller: str, target: str, channel: socket.socket, gate: socket.socket | None) -> None:
+        self._app_links.open(caller, target, channel, gate)
 
     def accept_peer(self, connection: socket.socket) -> None:
         self.dispatcher.inbound.accept(connection)

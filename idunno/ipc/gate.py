@@ -17,10 +17,19 @@ import os
 import socket
 import struct
 import time
-from typing import Final
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 from idunno.base.memory_files import fix_size, memory_file
 
+if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
+
+T = TypeVar("T")
+
+GATE_LOST: Final = "its node no longer serves its volume"
+GATE_SHUT: Final = "the secondary of its volume has not confirmed its changes; see `idunno volume show {}`"
 ALWAYS: Final = 2**64 - 1
 """The safe position and the end of the lease while no secondary can be promoted."""
 _LOGGED: Final = 0
@@ -29,6 +38,8 @@ _LEASE_END_NS: Final = 2  # by CLOCK_BOOTTIME, which goes on while the machine i
 _PAGE_BYTES: Final = 3 * 8
 _MARK: Final = struct.Struct("=Q")
 _READ_BYTES: Final = 512 * _MARK.size
+_NO_PAGE: Final = memoryview(bytes(_PAGE_BYTES)).cast("Q")
+"""Keeps a gate shut until its page arrives, and after its end."""
 
 
 def _may_leave(numbers: memoryview, mark: int) -> bool:
@@ -80,53 +91,87 @@ def wake(link: socket.socket) -> None:
         link.send(b"\0")
 
 
-class Gate:
-    """The end of whoever passes an app's output on. It never blocks: call `hear` whenever
-    `fileno()` is readable. Raises ConnectionError once the sender is gone."""
+class GateQueue(Generic[T]):
+    """The end of whoever passes an app's output on. It owns `link`. `release` gets each output that
+    has waited, in order. Once the sender is gone, `on_lost` gets those that can never leave."""
 
-    def __init__(self, link: socket.socket) -> None:
-        link.setblocking(False)
-        self._link = link
-        self._numbers = memoryview(bytes(_PAGE_BYTES)).cast("Q")  # shut, until the page arrives
-        self._first_mark = 0  # stands for the marks that were noted before that
+    def __init__(
+        self,
+        loop: AbstractEventLoop,
+        link: socket.socket,
+        release: Callable[[T], None],
+        on_lost: Callable[[Sequence[T]], None],
+    ) -> None:
+        self._loop, self._link, self._release, self._on_lost = loop, link, release, on_lost
+        self._numbers = _NO_PAGE
+        self._waiting: deque[tuple[int, T]] = deque()  # with their marks
         self._asked: int | None = None  # the mark that the sender knows of
+        link.setblocking(False)
+        loop.add_reader(link.fileno(), self._on_readable)
 
-    def fileno(self) -> int:
-        return self._link.fileno()
+    def __len__(self) -> int:
+        return len(self._waiting)
 
-    def mark(self) -> int:
-        """The mark of all output that the app has written until now."""
-        return self._numbers[_LOGGED]
+    def __iter__(self) -> Iterator[T]:
+        return (output for _, output in self._waiting)
 
-    def may_leave(self, mark: int) -> bool:
-        """Makes no system call."""
-        return _may_leave(self._numbers, mark or self._first_mark)
+    def is_clear(self) -> bool:
+        """Whether output that has just arrived may leave at once. Makes no system call."""
+        return not self._waiting and _may_leave(self._numbers, self._numbers[_LOGGED])
 
-    def ask(self, mark: int) -> None:
-        """Have the socket become readable when output with this mark may leave, and perhaps
-        earlier. While output waits, repeat it after each `hear`."""
-        mark = mark or self._first_mark
-        if self._asked is None or mark > self._asked:
-            # A full socket holds earlier marks, to which the sender will respond.
-            with contextlib.suppress(BlockingIOError):
+    def put(self, output: T) -> None:
+        if self._link.fileno() < 0:
+            self._on_lost([output])
+            return
+        self._waiting.append((self._numbers[_LOGGED], output))
+        self._ask()
+
+    def close(self) -> None:
+        """What still waits is lost."""
+        if self._link.fileno() < 0:
+            return
+        self._loop.remove_reader(self._link.fileno())
+        self._link.close()
+        lost, self._numbers = list(self), _NO_PAGE
+        self._waiting.clear()
+        self._on_lost(lost)
+
+    def _ask(self) -> None:
+        mark = self._waiting[-1][0]
+        if self._numbers is not _NO_PAGE and (self._asked is None or mark > self._asked):
+            # A full socket holds earlier marks, which get a response. An end makes it readable too.
+            with contextlib.suppress(BlockingIOError, ConnectionError):
                 self._link.send(_MARK.pack(mark))
                 self._asked = mark
 
-    def hear(self) -> None:
-        try:
-            data, descriptors, _, _ = socket.recv_fds(self._link, _READ_BYTES, 1, socket.MSG_CMSG_CLOEXEC)
-        except BlockingIOError:
-            return
-        if not data:
-            raise ConnectionResetError("the sender of the volume has ended")
-        for descriptor in descriptors:
-            page = mmap.mmap(descriptor, _PAGE_BYTES, access=mmap.ACCESS_READ, trackfd=False)
-            os.close(descriptor)
-            self._numbers = memoryview(page).cast("Q")
-            self._first_mark = self.mark()
+    def _on_readable(self) -> None:
+        has_sender = self._read_all()
         if self._asked is not None and self._numbers[_SAFE] >= self._asked:
             self._asked = None  # the sender may have forgotten it
+        while self._waiting and _may_leave(self._numbers, self._waiting[0][0]):
+            self._release(self._waiting.popleft()[1])
+        if not has_sender:
+            self.close()
+        elif self._waiting:
+            self._ask()
 
-    def close(self) -> None:
-        self._numbers = memoryview(bytes(_PAGE_BYTES)).cast("Q")
-        self._link.close()
+    def _read_all(self) -> bool:
+        """Returns whether the sender is still there. After a reset, uvloop calls no second time."""
+        try:
+            while True:
+                data, descriptors, _, _ = socket.recv_fds(self._link, _READ_BYTES, 1)
+                if not data:
+                    return False
+                for descriptor in descriptors:
+                    self._map(descriptor)
+        except BlockingIOError:
+            return True
+        except ConnectionError:
+            return False
+
+    def _map(self, descriptor: int) -> None:
+        try:
+            self._numbers = memoryview(mmap.mmap(descriptor, _PAGE_BYTES, access=mmap.ACCESS_READ)).cast("Q")
+        finally:
+            os.close(descriptor)
+        self._waiting = deque((self._numbers[_LOGGED], output) for output in self)

@@ -65,6 +65,7 @@ from idunno.ipc.inference import (
     Output,
     RowsRequest,
     StreamRequest,
+    TunnelFrame,
     WebEvent,
     WebStep,
     decode_response,
@@ -218,14 +219,7 @@ class Channel:
 
     def _on_response(self, response: BatchResponse, head: bytes, data: bytes | memoryview) -> None:
         """Handle the response to the batch in flight. `head`: its encoded form."""
-        requests, self.in_flight, content = self.in_flight, [], bytes(data)
-        self._trip.returned, self._trip.compute_s = self._owner.clock(), max(response.took_s, 0.0)
-        self.latency.on_return(self._trip, self.rows if self._is_timed else 0)
-        self.latency.min_s = self.latency.row_s * self.rows / max(self.rows, sum(response.rows))
-        if response.web is None and not (self._is_retried and self._is_overtaken(requests)):
-            self._owner.on_round_trip(self, self._trip)
-        if self._subqueue is not None:  # it counts a file as one row, however many it has
-            self._subqueue.sizer.took(max(1, min(self.rows, sum(response.rows))), max(response.took_s, 0.0))
+        requests, content = self._end_batch(response), bytes(data)
         if self.is_stuck:  # deliver first, or this process would get the retries
             self._clear_stuck()
             for request in requests:
@@ -235,6 +229,18 @@ class Channel:
         else:
             self._owner.on_idle(self)
             self._deliver(requests, response, head, content)
+
+    def _end_batch(self, response: BatchResponse) -> list[InferenceRequest]:
+        """Record its times, and return its requests."""
+        requests, self.in_flight = self.in_flight, []
+        self._trip.returned, self._trip.compute_s = self._owner.clock(), max(response.took_s, 0.0)
+        self.latency.on_return(self._trip, self.rows if self._is_timed else 0)
+        self.latency.min_s = self.latency.row_s * self.rows / max(self.rows, sum(response.rows))
+        if response.web is None and not (self._is_retried and self._is_overtaken(requests)):
+            self._owner.on_round_trip(self, self._trip)
+        if self._subqueue is not None:  # it counts a file as one row, however many it has
+            self._subqueue.sizer.took(max(1, min(self.rows, sum(response.rows))), max(response.took_s, 0.0))
+        return requests
 
     def _deliver(self, requests: list[InferenceRequest], response: BatchResponse, head: bytes, content: bytes) -> None:
         first = requests[0]
@@ -278,6 +284,10 @@ class LocalChannel(Channel):
     def has_streams(self) -> bool:
         """A process closes the streams of a lost gateway by itself, and does not report that."""
         return self._owner.clock() < self._streams_until or bool(self.web.open or self.web.in_flight)
+
+    def held_requests(self) -> Sequence[InferenceRequest]:
+        """Those whose responses wait at a gate (gated.py)."""
+        return ()
 
     def pending_offers(self) -> list[Offer]:
         return [offer for step in (*self.in_flight, *self.steps) if (offer := step.offer) is not None]
@@ -334,14 +344,7 @@ class LocalChannel(Channel):
                     self._owner.on_computed(self, response)
                     self._on_response(response, packet.head, packet.data)
         except Ended:
-            requests = self._clear_batch()
-            if self.web.is_used:
-                begun, unread = self.web.clear(self._last_begun)
-                self._owner.on_death(self, requests + begun, unread)
-            elif self._packets.has_unread and all(request.pin is None for request in requests):
-                self._owner.on_retry(self, requests)  # it was sent to a process that had died already
-            else:
-                self._owner.on_death(self, requests)
+            self._on_end()
         except TooLarge:
             if self.in_flight:
                 self._fail(TooLarge(f"the response is larger than {DATA_BYTES_MAX >> 20} MiB: send fewer rows"))
@@ -350,6 +353,16 @@ class LocalChannel(Channel):
             if self.in_flight:
                 self._fail(ModelFailed(f"the process of model {self.key[0]} broke the protocol"))
         return packet is not None
+
+    def _on_end(self) -> None:
+        requests = self._clear_batch()
+        if self.web.is_used:
+            begun, unread = self.web.clear(self._last_begun)
+            self._owner.on_death(self, requests + begun, unread)
+        elif self._packets.has_unread and all(request.pin is None for request in requests):
+            self._owner.on_retry(self, requests)  # it was sent to a process that had died already
+        else:
+            self._owner.on_death(self, requests)
 
     def hurry(self) -> None:
         """End the wait of the poll in flight. Only a web app's process reads beside a batch."""
@@ -365,14 +378,20 @@ class LocalChannel(Channel):
     def _on_web_response(self, response: BatchResponse, head: bytes, data: bytes) -> None:
         now, self.web.open = self._owner.clock(), response.open_streams
         if response.frame is not None:
-            self.web.tunnels.deliver(response.frame, data)
+            self._on_frame(response.frame, data)
         elif response.calls is not None:
             self.web.tunnels.on_report(has_tunnels=response.has_tunnels)
             self._owner.on_computed(self, msgspec.structs.replace(response, calls=self.web.with_waits(response.calls)))
         if (step := self.web.pop(response.id, now)) is not None:
             if (trip := step.trip) is not None:
                 trip.returned, trip.compute_s = now, now - trip.sent
-            self._deliver([step], response, head, data)
+            self._on_step(step, response, head, data)
+
+    def _on_frame(self, frame: TunnelFrame, data: bytes) -> None:
+        self.web.tunnels.deliver(frame, data)
+
+    def _on_step(self, step: InferenceRequest, response: BatchResponse, head: bytes, data: bytes) -> None:
+        self._deliver([step], response, head, data)
 
     def _send(self, message: BatchRequest, data: Sequence[Bytes]) -> None:
         has_responded, self._has_responded, self._trip.process = self._has_responded, False, self.number

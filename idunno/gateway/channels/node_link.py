@@ -68,8 +68,8 @@ class Gateway(Protocol):
 
     def listen(self, listen: Listen, sockets: Sequence[socket.socket]) -> None: ...
     def serve_domain(self, state: ServeDomain, sockets: Sequence[socket.socket]) -> None: ...
-    def open(self, number: int, key: tuple[str, int], packets: Packets) -> None: ...
-    def open_app_link(self, caller: str, target: str, channel: socket.socket) -> None: ...
+    def open(self, number: int, key: tuple[str, int], packets: Packets, gate: socket.socket | None) -> None: ...
+    def open_app_link(self, caller: str, target: str, channel: socket.socket, gate: socket.socket | None) -> None: ...
     def accept_peer(self, connection: socket.socket) -> None: ...
     def submit(self, request: InferenceRequest) -> None: ...
     def handle(self, message: FromNode, data: memoryview) -> None: ...
@@ -170,9 +170,11 @@ class NodeLink:
                     gateway.serve_domain(state, [socket.socket(fileno=descriptors.pop(0)) for _ in packet.descriptors])
                 case ChannelOpened() as channel:
                     packets = self._packets.adopt(descriptors.pop(0))
-                    gateway.open(channel.number, (channel.model, channel.version), packets)
+                    gateway.open(channel.number, (channel.model, channel.version), packets, _gate_in(descriptors))
                 case AppLinkOpened(caller=caller, target=target):
-                    gateway.open_app_link(caller, target, socket.socket(fileno=descriptors.pop(0)))
+                    gateway.open_app_link(
+                        caller, target, socket.socket(fileno=descriptors.pop(0)), _gate_in(descriptors)
+                    )
                 case PeerConnected():
                     gateway.accept_peer(socket.socket(fileno=descriptors.pop(0)))
                 case Predict() as predict:
@@ -189,6 +191,10 @@ class NodeLink:
             log.exception("message from the node not handled", extra={"kind": type(message).__name__})
         finally:
             close_all(descriptors)
+
+
+def _gate_in(descriptors: list[int]) -> socket.socket | None:
+    return socket.socket(fileno=descriptors.pop()) if descriptors else None
 
 
 def accept_batch(

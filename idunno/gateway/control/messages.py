@@ -123,7 +123,8 @@ class AppLink(msgspec.Struct, frozen=True):
 
 
 class AppLinkOpened(msgspec.Struct, frozen=True, tag="app-link"):
-    """The descriptor beside it is a socket, which brings the connections of one container."""
+    """The descriptor beside it is a socket, which brings the connections of one container. A
+    second one is that of its gate."""
 
     caller: str
     target: str
@@ -189,7 +190,7 @@ class RpcControl(msgspec.Struct, frozen=True, tag="rpc-control"):
 
 
 class ChannelOpened(msgspec.Struct, frozen=True, tag="door"):
-    """The descriptor beside it is the channel's socket."""
+    """The descriptor beside it is the channel's socket. A second one is that of its gate."""
 
     number: int
     model: str

@@ -18,14 +18,16 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+import socket
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from idunno.base.causes.cause import Why
-from idunno.base.errors import Conflict, IdunnoError, ModelFailed, NotFound, NotReady, Unavailable
+from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, ModelFailed, NotFound, NotReady, Unavailable
 from idunno.gateway.channels.channel import Channel, LocalChannel, RelayedRequest, finish
+from idunno.gateway.channels.gated import GatedChannel
 from idunno.gateway.channels.inbound import InboundPeers
 from idunno.gateway.channels.links import ProcessList
 from idunno.gateway.channels.node_link import NodeLink
@@ -51,6 +53,7 @@ from idunno.gateway.inference.core.request import (
 from idunno.gateway.inference.core.routing import PeakLatency
 from idunno.gateway.inference.core.web_calls import NOT_REPEATED, AppLost
 from idunno.gateway.inference.pool import BYPASS_AFTER, ReplicaPool
+from idunno.ipc.gate import GATE_SHUT
 from idunno.ipc.inference import BatchResponse
 from idunno.ipc.packets import Packets
 from idunno.ipc.tunnels import Tunnels
@@ -174,14 +177,18 @@ class Dispatcher:
         self._suspects.clear()
         self._suspects |= silent | dict.fromkeys(nodes, math.inf)
 
-    def open(self, number: int, key: tuple[str, int], packets: Packets) -> None:
+    def open(self, number: int, key: tuple[str, int], packets: Packets, gate: socket.socket | None = None) -> None:
         pool = self._pool(key)
         if number in pool.channels or number in self._draining:
             # The node sends it again when the signature has changed. Two readers of one socket
             # would take each other's responses.
             packets.close()
+            if gate is not None:
+                gate.close()
             return
-        channel = LocalChannel(number, key, packets, self)
+        channel = (
+            LocalChannel(number, key, packets, self) if gate is None else GatedChannel(number, key, packets, self, gate)
+        )
         pool.channels[number] = channel
         pool.replicas.woken = ""  # or it would outlast the next sleep
         self._loop.add_reader(channel.fileno(), channel.on_readable)
@@ -240,7 +247,11 @@ class Dispatcher:
         """Whether an app works on a request of this gateway, or in the background on this node."""
         sent = (one for pool in self._pools.values() for channel in pool.busy_channels() for one in channel.in_flight)
         has_local_work = any(channel.web.open or channel.web.in_flight for channel in self._local_channels())
-        return has_local_work or any(one.web_step is not None or self.has_volume(one.model) for one in sent)
+        return (
+            has_local_work
+            or bool(self._held_requests())
+            or any(one.web_step is not None or self.has_volume(one.model) for one in sent)
+        )
 
     def is_idle(self, model: str) -> bool:
         """Whether it has processes on this node, none of which works on a request."""
@@ -254,7 +265,7 @@ class Dispatcher:
         for pool in self._pools.values():
             unfinished += pool.queue.clear()
             unfinished += [one for channel in pool.busy_channels() for one in channel.in_flight]
-        for request in (*unfinished, *self._web_steps()):
+        for request in (*unfinished, *self._web_steps(), *self._held_requests()):
             finish(request, error)
 
     def resume(self) -> None:
@@ -379,6 +390,9 @@ class Dispatcher:
         """Those in flight to processes of this node."""
         return [step for channel in self._local_channels() for step in channel.web.in_flight.values()]
 
+    def _held_requests(self) -> list[InferenceRequest]:
+        return [request for channel in self._local_channels() for request in channel.held_requests()]
+
     def _local_channels(self) -> list[LocalChannel]:
         serving = [channel for pool in self._pools.values() for channel in pool.channels.values()]
         return [*self._draining.values(), *serving]
@@ -502,6 +516,10 @@ class Dispatcher:
             sweep_again = True
             if step.deadline <= now:
                 finish(step, RequestTimedOut(f"the request timed out waiting for model {step.model}"))
+        for held in self._held_requests():
+            sweep_again = True
+            if held.deadline <= now:
+                finish(held, DeadlineExceeded(f"{NOT_REPEATED}: {GATE_SHUT.format(held.model)}"))
         self._poison = {key: found for key, found in self._poison.items() if found[0] > now}
         for key, pool in list(self._pools.items()):
             if pool.channels and len(pool.idle) == len(pool.channels) and not (pool.queue or pool.busy_remote):

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from idunno.coordinator.links import why_closed
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.gateway.control.messages import AppLink, AppLinkOpened
 from idunno.models.hosted.web import WEB
-from idunno.worker.hosting.channels import LinkChannel, ProcessChannels
+from idunno.worker.hosting.channels import LinkChannel, ProcessChannels, hand_over
 
 POLL_S: Final = 0.05
 
@@ -43,7 +44,7 @@ class AppLinkUpdates:
         """Returns whether the gateway has all of them now."""
         self._sent &= self._channels.links
         for one in self._channels.links - self._sent:
-            if not send(AppLinkOpened(one.caller, one.target), (), [one.gateways.fileno()]):
+            if not hand_over(one, partial(send, AppLinkOpened(one.caller, one.target), ())):
                 return False
             self._sent.add(one)
         return True

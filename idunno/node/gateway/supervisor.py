@@ -17,6 +17,7 @@ import logging
 import os
 import socket
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from itertools import islice
 from typing import Final
 
@@ -86,7 +87,7 @@ from idunno.node.gateway.user_calls import UserCalls
 from idunno.scheduler.core.common.application_records import with_tracking
 from idunno.scheduler.core.common.messages import Demand
 from idunno.sdfs.client.file_client import FileClient
-from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
+from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels, hand_over
 
 log = logging.getLogger("idunno.gateway")
 
@@ -287,16 +288,15 @@ class GatewaySupervisor:
         self.check_caught_up()
         if not (self._has_started.is_set() or self._stopping.is_set()):
             await self.start_now(min(START_S, timeout_s))
-        model = batch.model
         # A stream stays here. `wake` is a second round: no other node had the model loaded.
         if self._stopping.is_set() and not (batch.node or batch.wake):
             raise NotReady(f"node {self._name} is stopping")
-        if not self.has_process(model, batch.version, or_draining=True):
-            raise NotReady(f"node {self._name} has no process of model {model} now")
+        if not self.has_process(batch.model, batch.version, or_draining=True):
+            raise NotReady(f"node {self._name} has no process of model {batch.model} now")
         self.sync()  # the gateway must know the channel
         self._last_batch_id += 1
         number = self._last_batch_id
-        if not self._send(Predict(number, model, batch.version, batch.batch), [data]):
+        if not self._send(Predict(number, batch.model, batch.version, batch.batch), [data]):
             raise Exhausted(f"the gateway of node {self._name} is overloaded: try again")
         future: asyncio.Future[tuple[Predicted, bytes]] = asyncio.get_running_loop().create_future()
         self._pending_batches[number] = future
@@ -304,7 +304,7 @@ class GatewaySupervisor:
             async with asyncio.timeout(timeout_s):
                 return await future
         except TimeoutError:
-            error = DeadlineExceeded(f"the request timed out waiting for model {model}")
+            error = DeadlineExceeded(f"the request timed out waiting for model {batch.model}")
             raise error.because(Why.REQUEST_TIMED_OUT) from None
         finally:
             self._pending_batches.pop(number, None)
@@ -489,7 +489,7 @@ class GatewaySupervisor:
             self._unsent_models, self._unsent_applications, self._routes_due = {}, {}, False
         for number, channel in list(self._unsent_channels.items()):
             opened = ChannelOpened(number, channel.model, channel.version)
-            if self._unsent_models or not self._send(opened, (), [channel.gateways.fileno()]):
+            if self._unsent_models or not hand_over(channel, partial(self._send, opened, ())):
                 break
             del self._unsent_channels[number]
         self._routes_due = self._routes_due or not self._app_links.send_channels(self._send)

@@ -18,6 +18,7 @@ from idunno.ipc.control import (
     Continue,
     Count,
     Direct,
+    Load,
     Paused,
     Ready,
     Refused,
@@ -111,6 +112,9 @@ class Exchange:
         return response
 
     async def _expect[A: Response](self, kind: type[A], request: Request, response: Response) -> A:
+        if not isinstance(request, Load):  # it acknowledges nothing, and must not need a quorum
+            await self._process.pass_gate()
+            await self._yield_to_stop()
         if isinstance(response, Refused):
             raise error_of(response)
         if not isinstance(response, kind):

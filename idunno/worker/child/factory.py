@@ -34,7 +34,7 @@ class ChildFactory:
         network = spec.network
         channel: ProcessChannel | None = None
         try:
-            channel = None if self._channels is None else ProcessChannel()
+            channel = None if self._channels is None else ProcessChannel(spec.open_gate)
             inherited = channel.descriptors if channel is not None else ()
             sandbox = await self._sandboxes.start(
                 "idunno.runner.main",
@@ -63,7 +63,7 @@ class ChildFactory:
         if channel is not None and self._channels is not None:
             channel.inherited()
             self._channels.started(channel)
-        runner = ChildRunner(sandbox, channel, self._channels, spec.gpu)
+        runner = ChildRunner(sandbox, channel, self._channels, spec.gpu, spec.open_gate)
         try:
             await runner.started()
         except BaseException:

@@ -26,10 +26,11 @@ from idunno.models.signature import Signature
 from idunno.models.timeouts import CALL_S, how_to_raise
 from idunno.sandbox.host.sandboxes import Sandbox
 from idunno.scheduler.state.printed_lines import LAST_LINES
+from idunno.worker.child.gate import AgentGate
 from idunno.worker.child.hang_watch import HangWatch
 from idunno.worker.child.online import OnlineRequests
 from idunno.worker.child.states import TRANSITIONS
-from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
+from idunno.worker.hosting.channels import OpenGate, ProcessChannel, ProcessChannels
 from idunno.worker.processes.runner import ModelDied
 from idunno.worker.stopping.stops import EXIT_S, ProcessStop
 
@@ -50,6 +51,7 @@ class ChildProcess:
         channel: ProcessChannel | None,
         channels: ProcessChannels,
         on_exit: Callable[[bool], None],
+        open_gate: OpenGate | None = None,
     ) -> None:
         self._sandbox, self._channels, self._on_exit, pipes = sandbox, channels, on_exit, sandbox.pipes
         if pipes.stdin is None or pipes.stdout is None or pipes.stderr is None:
@@ -66,6 +68,7 @@ class ChildProcess:
         self.online = OnlineRequests(channel, channels)
         self.hang_watch = HangWatch(self._waiting_since_s, self._kill_for_hang)
         self.stop = ProcessStop(channels.stops, sandbox)
+        self._gate = None if open_gate is None else AgentGate(open_gate())
         self._exited, self._lines = pipes.exited, LastLines()
         self._kill_cause = NO_CAUSE
         self._died_in_request = False  # in an online request, that is
@@ -120,6 +123,11 @@ class ChildProcess:
     def publish(self, signature: Signature | None) -> None:
         if not self.is_standby:
             self.online.publish(signature)
+
+    async def pass_gate(self) -> None:
+        """As in Runner."""
+        if self._gate is not None:
+            await self._gate.passed(self.name)
 
     def _waiting_since_s(self) -> float | None:
         if self.is_signalled:  # a save may block its loop
@@ -224,6 +232,8 @@ class ChildProcess:
         _, pending = await asyncio.wait([self._reading, self._ending], timeout=EXIT_S)
         for task in pending:
             task.cancel()
+        if self._gate is not None:
+            self._gate.close()
         await self._sandbox.close()
 
     @property

@@ -58,7 +58,7 @@ from idunno.sandbox.host.sandboxes import Sandbox
 from idunno.worker.child.cpu_use import CpuUse, ran_s, times_of_tree
 from idunno.worker.child.exchange import IMPORT, LOAD, TASK, Exchange
 from idunno.worker.child.process import ChildProcess
-from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels, allocated_bytes
+from idunno.worker.hosting.channels import OpenGate, ProcessChannel, ProcessChannels, allocated_bytes
 from idunno.worker.hosting.own_folder import OwnFolder, Writes
 from idunno.worker.processes.reasons import Reason
 from idunno.worker.processes.runner import CpuTimes, NextTurn, ProcessRole
@@ -78,12 +78,13 @@ class ChildRunner:
         channel: ProcessChannel | None = None,
         channels: ProcessChannels | None = None,
         gpu: Gpu | None = None,
+        open_gate: OpenGate | None = None,
     ) -> None:
         self.task_threads = 0
         self.on_exit: Callable[[bool], None] = lambda had_requests: None
         self.retire: Callable[[Reason], Awaitable[None]] = lambda reason: self.close()  # until it has a record
         self._sandbox, self._channels, self._gpu = sandbox, channels or ProcessChannels(), gpu
-        self._process = ChildProcess(sandbox, channel, self._channels, self._report_exit)
+        self._process = ChildProcess(sandbox, channel, self._channels, self._report_exit, open_gate)
         self._exchange, self._files = Exchange(self._process), SharedFiles(sandbox)
         self._call = self._exchange.call
         self._folder = ""  # the model's, as the process sees it
@@ -151,6 +152,9 @@ class ChildRunner:
 
     def symptoms(self) -> list[Symptom]:
         return self._process.online.symptoms()
+
+    async def pass_gate(self) -> None:
+        await self._process.pass_gate()
 
     def note(self, line: str) -> None:
         self._process.note(line)

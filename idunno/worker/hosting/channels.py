@@ -12,7 +12,7 @@ import os
 import select
 import socket
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final, Protocol
 
@@ -43,11 +43,22 @@ def allocated_bytes(pid: int) -> int:
     return int(rest.split(maxsplit=1)[0]) * 1024 if found else 0
 
 
+type OpenGate = Callable[[], socket.socket]
+
+
+def hand_over(channel: ProcessChannel | LinkChannel, send: Callable[[Sequence[int]], bool]) -> bool:
+    """Send a gateway the channel's socket, and that of a new gate. Returns whether it had room."""
+    if channel.open_gate is None:
+        return send([channel.gateways.fileno()])
+    with channel.open_gate() as gate:
+        return send([channel.gateways.fileno(), gate.fileno()])
+
+
 class LinkChannel:
     """The socket pair on which a container's connections to one target reach the gateway."""
 
-    def __init__(self, caller: str, target: str) -> None:
-        self.caller, self.target = caller, target
+    def __init__(self, caller: str, target: str, open_gate: OpenGate | None = None) -> None:
+        self.caller, self.target, self.open_gate = caller, target, open_gate
         self.gateways, self.containers = packets.pair()
         self.containers.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, LINK_BUFFER_BYTES)
 
@@ -88,8 +99,8 @@ class LinkWaits:
 class ProcessChannel:
     """The channel of one process, from its start to its end."""
 
-    def __init__(self) -> None:
-        self.number = next(_NUMBERS)
+    def __init__(self, open_gate: OpenGate | None = None) -> None:
+        self.number, self.open_gate = next(_NUMBERS), open_gate
         self.model, self.version = "", 0
         self.pid, self.loaded_s = 0, 0.0  # once it has loaded, by the loop's clock
         self.memory_bytes: Callable[[], int] = int  # of the process, with its container and commands
@@ -110,7 +121,7 @@ class ProcessChannel:
 
     def add_link(self, caller: str, target: str) -> int:
         """Returns the descriptor for the container's supervisor."""
-        self.links.append(LinkChannel(caller, target))
+        self.links.append(LinkChannel(caller, target, self.open_gate))
         return self.links[-1].containers.fileno()
 
     def inherited(self) -> None:

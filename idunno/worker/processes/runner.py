@@ -220,6 +220,11 @@ class Runner(Protocol):
         """What the process reports about its health."""
         ...
 
+    async def pass_gate(self) -> None:
+        """Wait until the secondary of its volume has all changes so far. The results of the other
+        methods have waited already. Raises NotReady."""
+        ...
+
     def note(self, line: str) -> None:
         """Add a line about this process to the model's log."""
         ...

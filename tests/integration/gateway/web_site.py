@@ -20,6 +20,7 @@ from idunno.models.kinds.files import ENTRY
 from idunno.models.kinds.launch import Launch
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.worker.child.factory import ChildFactory
+from idunno.worker.core.process_spec import ProcessSpec
 from idunno.worker.hosting.channels import ProcessChannels
 from idunno.worker.processes.runner import ProcessRole
 from tests.integration.gateway.nodes import Nodes
@@ -65,14 +66,17 @@ class Site(Nodes):
         self.channels.log_of = lambda *_: self.printed.extend
         super().__init__(stack, here, there)
 
-    async def start(self, version=1, route="/predict", toml="", health="", **fields):
+    async def start(self, version=1, route="/predict", toml="", health="", sender=None, **fields):
         folder = self.folder / f"v{version}"
         folder.mkdir(exist_ok=True)
         shutil.copy(Path(__file__).with_name("served_app.py"), folder)
         (folder / "model.toml").write_text(toml)
         entry = {"entry": "served_app.py", "api": "", "launch": Launch("served_app:app", route)}
         (folder / ENTRY).write_bytes(msgspec.json.encode(entry))
-        self.runner = await ChildFactory(Sandboxes(str(self.folder / str(time.time_ns()))), channels=self.channels)()
+        spec = ProcessSpec(open_gate=sender and sender.open_gate)
+        self.runner = await ChildFactory(Sandboxes(str(self.folder / str(time.time_ns()))), channels=self.channels)(
+            spec
+        )
         self.stack.push_async_callback(self.runner.close)
         request, role = Load(str(folder), "web", 1, health=health), ProcessRole("m", version, is_writable=True)
         loaded = await self.runner.load(request, role, timeout_s=30)
@@ -83,7 +87,8 @@ class Site(Nodes):
         first, *others = self.routes.values()
         for gateway in (self.here, self.there):
             gateway.dispatcher.change_routes([replace(first, others=tuple(others), **fields)], [])
-        self.there.dispatcher.open(self.channel.number, ("m", version), Packets(self.channel.gateways.dup()))
+        packets, gate = Packets(self.channel.gateways.dup()), sender and sender.open_gate()
+        self.there.dispatcher.open(self.channel.number, ("m", version), packets, gate)
 
     def post(self, path, body=b"", headers=()):
         client = Client(self.service, body)

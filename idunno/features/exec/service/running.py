@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from idunno.base.errors import InvalidArgument, PermissionDenied, Unconfirmed
+from idunno.base.errors import InvalidArgument, NotReady, PermissionDenied, Unconfirmed
 from idunno.base.tasks import abandon, is_set_within
 from idunno.features.exec import api, core
 from idunno.features.exec.api import ExecRequest, ExecResult
@@ -100,8 +100,21 @@ class RunningCommand:
         """Pass its streams until it has ended. Raises Unconfirmed."""
         await call.send(note=pack(api.Started()))
         async with self._beside(self._watch_caller(), self._receive(call), self._feed(call)):
-            await _all(_send(self._command.stdout, call, b""), _send(self._command.stderr, call, pack(api.Errors())))
+            command = self._command
+            await _all(self._send(command.stdout, call, b""), self._send(command.stderr, call, pack(api.Errors())))
             return self.result(await self._exit_code(), self._warnings())
+
+    async def _send(self, pipe: Pipe, call: Call[ExecRequest], note: bytes) -> None:
+        while data := await pipe.read(CHUNK_BYTES):
+            await self._pass_gate()
+            await call.send(data, note)
+
+    async def _pass_gate(self) -> None:
+        """The command may have written to the volume. Raises Unconfirmed."""
+        try:
+            await self._process.runner.pass_gate()
+        except NotReady as error:
+            raise _unknown(str(error)) from error
 
     async def _receive(self, call: Call[ExecRequest]) -> None:
         """It never waits for the command, so that Ctrl-C overtakes unread input."""
@@ -199,6 +212,7 @@ class RunningCommand:
         command = self._command
         await command.has_ended.wait()
         if command.outcome.status is not None and not command.end_reason:
+            await self._pass_gate()
             return command.outcome.status
         if not (command.end_reason or command.outcome.error):
             await is_set_within(self._process.is_gone, REASON_S)
@@ -216,11 +230,6 @@ class RunningCommand:
 
 def _unknown(why: str) -> Unconfirmed:
     return Unconfirmed(f"the command was ended, and its outcome is unknown: {why}")
-
-
-async def _send(pipe: Pipe, call: Call[ExecRequest], note: bytes) -> None:
-    while data := await pipe.read(CHUNK_BYTES):
-        await call.send(data, note)
 
 
 async def _all(*works: Coroutine[Any, Any, None]) -> None:
