@@ -41,10 +41,10 @@ async def confirm_removal(client: Base, node: str, members: Sequence[Member]) ->
     problems = (await client._call(STATUS, Status(every_problem=True))).attention
     if apps := [one.model for one in problems if one.kind == UNKEPT_DATA and one.node in names]:
         effects.append(_deletion(apps))
-    for volume in await _held(client, node, members):
-        if volume.state == "away":
+    for volume in await volumes_of(client):
+        if volume.state == "away" and names & {volume.node, volume.secondary}:
             lost = f"all writes since {volume.copies[0].time} to" if volume.copies else "all files of"
-            effects.append(f"lose {lost} the volume of {volume.model}")
+            effects.append(f"{'risk' if volume.secondary else 'lose'} {lost} the volume of {volume.model}")
     if action := ", and ".join(filter(None, effects)):
         client._confirm(f"{action} (starting {node} once more avoids that)", yes=False, refusal=Conflict)
 

@@ -269,8 +269,8 @@ class Operations(Base):
     async def remove(self, node: str, *, yes: bool = False) -> GoneNode:
         """Remove a node that is permanently down from the cluster.
 
-        It needs `yes` if the node may have the last copy of a file, or holds a volume. Raises
-        NotFound, Conflict (also if the node is up).
+        It needs `yes` if the node may have the last copy of a file, or the latest writes to a
+        volume. Raises NotFound, Conflict (also if the node is up).
 
         >>> await cluster.remove("n3")
         """

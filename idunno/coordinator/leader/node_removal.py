@@ -117,10 +117,11 @@ class Departures:
     ) -> GoneNode:
         machine = await self._coordinator.read(timeout_s)
         held_now = self._volumes_of(node)
+        lost = [model for model in held_now if machine.volumes.get(model).secondary is None]
         record = machine.roster.find(node)
         if record is None:
             # Volumes that a removed node still holds are lost, also if `remove` overtook a `leave`.
-            about_volumes = _about_lost(held_now) or _about_moved(volumes)
+            about_volumes = _about_lost(lost) or _about_moved(volumes)
             return GoneNode(node, node, _summary("it is out of the cluster", about_volumes))
         self._check_removable(record, leave=leave)
         # End before the caller's own timeout, so that the caller learns what the node still waits
@@ -140,7 +141,7 @@ class Departures:
         finally:
             self._elector.end_leaving(node)
         if not leave:
-            return GoneNode(node, record.name, _summary("its certificate no longer works", _about_lost(held_now)))
+            return GoneNode(node, record.name, _summary("its certificate no longer works", _about_lost(lost)))
         about_volumes = _about_moved(sorted({*volumes, *held_now}))
         return GoneNode(node, record.name, _summary(moved, "it is safe to switch it off", about_volumes))
 

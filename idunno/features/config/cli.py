@@ -42,6 +42,7 @@ class _Changes(TypedDict, total=False):
     sleep_after: str
     allow_images: bool
     ephemeral: bool
+    no_secondary: bool
     unset: tuple[str, ...]
 
 
@@ -90,6 +91,11 @@ class _Changes(TypedDict, total=False):
     "--volume", "volumes", metavar="PATH", help="Keep this path whole, also what the load writes. May be repeated."
 )
 @click.option("--ephemeral", is_flag=True, help="Keep nothing that the app writes, except in the paths of --volume.")
+@click.option(
+    "--no-secondary",
+    is_flag=True,
+    help="Keep its volume on one worker. Writes are faster, but the latest are lost with that machine.",
+)
 @click.option("--volume-size", type=TEXT, metavar="SIZE", help="The limit of all files that it keeps. Default: 10GB.")
 @repeated(
     "--cache-dir",

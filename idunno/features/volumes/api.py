@@ -12,6 +12,8 @@ from idunno.wire.calls import Empty, Method, Role
 
 HELD_STATES: Final = ("ready", "moving", "restoring")
 """Those of a volume whose holder is running, and has the files."""
+UNREACHABLE_STATES: Final = ("failing-over", "away", "lost")
+"""Those of a volume whose holder is down, or lacks the files."""
 
 
 class VolumeCopyInfo(msgspec.Struct, AsDataclass, frozen=True):
@@ -32,7 +34,7 @@ class VolumeInfo(msgspec.Struct, AsDataclass, frozen=True):
 
     model: str
     paths: list[str]  # the declared ones; without them and `keeps`, it is unused, but still has its files
-    state: str  # starting | ready | moving | restoring | away (its node is down) | lost (it needs a restore)
+    state: str  # starting | ready | moving | restoring | failing-over | away (a node is down) | lost (restore it)
     node: str  # the worker that holds it; "": none yet
     epoch: int  # it grows with each move, and each restore after a loss
     limit: int  # bytes
@@ -42,6 +44,8 @@ class VolumeInfo(msgspec.Struct, AsDataclass, frozen=True):
     copies_size: int = 0  # the bytes of all copies, which share their equal parts
     copies_limit: int = 0  # bytes; three copies stay in any case
     keeps: bool = False  # the app also keeps the data that it writes outside `paths`
+    secondary: str | None = None  # the worker that has every acknowledged write too, and takes over from `node`
+    why_no_secondary: str = ""  # with the fix, or the progress of a new one
 
 
 class DiscardedSet(msgspec.Struct, AsDataclass, frozen=True):

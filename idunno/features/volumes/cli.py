@@ -12,7 +12,7 @@ from idunno.base.text import escaped, some_of
 from idunno.cli.common import render
 from idunno.cli.common.options import LOCAL, MODEL, NODE, Count, Section, group
 from idunno.cli.common.running import confirm, note, result, usage, work
-from idunno.features.volumes.core.words import FLAWS, age, contents, in_words
+from idunno.features.volumes.core.words import FLAWS, age, contents, cost_of_loss, in_words
 from idunno.models.hosted.sizes import exact_size
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ def ls() -> None:
 @volume.command("show", example="idunno volume show notes")
 @click.argument("name", type=MODEL)
 def show(name: str) -> None:
-    """Show the volume of the model NAME, with its size and copies."""
+    """Show the volume of the model NAME, with its secondary, size and copies."""
     info = work(lambda cluster: cluster.volume(name))
     result(info, lambda: _show(info))
 
@@ -114,7 +114,8 @@ def move(name: str, node: str | None, yes: bool) -> None:
 def restore(name: str, copy: int | None, rollback: bool, yes: bool) -> None:
     """Restart NAME with the files of a copy. Its present files are kept as another copy.
 
-    If its machine is lost, run `idunno remove` first. Writes after the copy are then lost.
+    If its machine is lost and no secondary has taken over, run `idunno remove` first. Writes after
+    the copy are then lost.
     """
     from idunno.features.volumes.api import HELD_STATES
     from idunno.features.volumes.client.notices import warn_if_marked
@@ -180,19 +181,29 @@ def _show_all(volumes: list[VolumeInfo]) -> None:
         click.echo("there are no volumes: an app gets one when it first writes data")
         return
     last_copy = ("last copy", lambda one: f"{age(one.copies[0])} ago" if one.copies else "none")
-    render.table_of(volumes, "model", "state", "node", ("paths", contents), last_copy, "reason", reason="reason")
+    secondary = ("secondary", lambda one: one.secondary or "none")
+    reason = ("reason", lambda one: one.reason or (one.why_no_secondary and f"no secondary: {one.why_no_secondary}"))
+    columns = ("model", "state", "node", secondary, ("paths", contents), last_copy, reason)
+    render.table_of(volumes, *columns, reason="reason")
 
 
 def _show(info: VolumeInfo) -> None:
+    from idunno.features.volumes.api import HELD_STATES
+
     size = "unknown" if info.size is None else render.size(info.size)
-    click.echo(f"paths  {contents(info)}")
-    click.echo(f"node   {info.node or 'none yet'}")
-    click.echo(f"state  {info.state}" + (info.reason and f": {escaped(info.reason)}"))
-    click.echo(f"size   {size}, of at most {exact_size(info.limit)}")
+    lines = {
+        "paths": contents(info),
+        "node": info.node or "none yet",
+        "state": info.state + (info.reason and f": {info.reason}"),
+        "secondary": info.secondary or "none" + (info.why_no_secondary and f": {info.why_no_secondary}"),
+    }
+    if info.state in HELD_STATES:
+        lines["at risk"] = f"a loss of {info.node} would cost {cost_of_loss(info)}"
+    lines["size"] = f"{size}, of at most {exact_size(info.limit)}"
     if info.copies_size:
-        click.echo(
-            f"copies {render.size(info.copies_size)} together; old ones go above {exact_size(info.copies_limit)}"
-        )
+        lines["copies"] = f"{render.size(info.copies_size)} together; old ones go above {exact_size(info.copies_limit)}"
+    for title, text in lines.items():
+        click.echo(f"{title:<10} {escaped(text)}")
     for copy in info.copies:
         click.echo(f"{in_words(copy)}: {', '.join(_facts(copy))}")
     if not info.copies:

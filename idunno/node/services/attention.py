@@ -54,6 +54,7 @@ KINDS: Final = {
     "unkept-data": ("apps have data that is not kept", "idunno models"),
     "model-workers": ("models have too few workers", "idunno models"),
     "volume-full": ("volumes are full", "idunno volume ls"),
+    "volume-secondary": ("volumes have no secondary", "idunno volume ls"),
     "volume-copy": ("volumes cannot be copied", "idunno volume ls"),
     "public-address": ("apps have a public address that refuses all requests", "idunno models"),
     "domain-port": ("machines cannot listen for the domain", "idunno domain show"),

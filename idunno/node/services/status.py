@@ -268,7 +268,7 @@ class StatusService:
         tasks = machine.ledger.unfinished_tasks()
         reported = self._health.problems(leader_view.problems if leader_view else None)
         reported += [refused_clone(node, address) for node, address in self._clones().items()]
-        reported += volume_problems(machine)
+        reported += volume_problems(machine, self._node.now_ms())
         reported += closed_links(machine)
         reported += self._certificate_problems()
         reported += failing_targets(machine.secrets)

@@ -40,6 +40,7 @@ class ProcessSettings:
     # Whether the name had a volume when these were read. Its first kept file replaces no process.
     keeps: bool = field(default=False, compare=False)
     is_ephemeral: bool = False  # the name has a volume, in use or not, whose kept files it does not get
+    no_secondary: bool = False  # as in ModelConfig
     hosts: tuple[str, ...] = field(default=(), compare=False)  # as in ModelConfig; a change replaces no process
     served_at: tuple[str, ...] = field(default=(), compare=False)  # as in link_advice.Caller
     timeouts: TimeoutSettings = NO_TIMEOUTS

@@ -79,6 +79,7 @@ class Configs(Base):
         sleep_after: int | str = 0,
         allow_images: bool | None = None,
         ephemeral: bool | None = None,
+        no_secondary: bool | None = None,
         unset: Sequence[str] = (),
         told: Callable[[str], None] | None = None,
     ) -> ConfigInfo:
@@ -93,7 +94,8 @@ class Configs(Base):
         make them `public`. An app keeps up to `volume_size` (10 GB) of files, and `volumes` adds
         paths that are kept as a whole: see `idunno docs volumes`. `told` gets notices.
         A new path takes over what the app has written there. With `ephemeral`, the app keeps no
-        other files, and restarts without those that it has kept so far.
+        other files, and restarts without those that it has kept so far. With `no_secondary`, no
+        second worker gets its writes: they are faster, but the latest are lost with its machine.
 
         `cache_dirs` adds folders of its container that each worker keeps, up to `cache_size`
         (200 GB) in all: see `idunno docs reference/containers`.
@@ -141,8 +143,15 @@ class Configs(Base):
             sleep_after=timeout_seconds("sleep_after", sleep_after),
             allow_images=allow_images or False,
             ephemeral=ephemeral or False,
+            no_secondary=no_secondary or False,
         )
-        switches = {"public": public, "keep-logs": keep_logs, "allow-images": allow_images, "ephemeral": ephemeral}
+        switches = {
+            "public": public,
+            "keep-logs": keep_logs,
+            "allow-images": allow_images,
+            "ephemeral": ephemeral,
+            "no-secondary": no_secondary,
+        }
         turned_off = [key for key, value in switches.items() if value is False]
         change = api.ChangeConfig(model, given, new_request(), (*as_names(unset), *turned_off), values)
         check_label("model", model)

@@ -67,8 +67,11 @@ def notices(
     if given.links or given.public:
         warnings += _links(machine, model, given, user)
     if given.volumes:
+        notes.append(f"with a volume, {model} has one process: see `idunno docs volumes`")
+    if given.no_secondary:
         notes.append(
-            f"with a volume, {model} has one process, and is down while its worker is: see `idunno docs volumes`"
+            f"without a secondary, {model} is down while the holder of its volume is, "
+            "and a loss of that machine costs the writes since the last copy"
         )
     warnings += map(folder_advice, filter(has_companions, given.volumes))
     if given.volume_size and not _may_have_volume(machine, model):
@@ -126,7 +129,7 @@ def _addresses(machine: MachineState, model: str) -> str:
 
 def _unused(serving: ModelRecord, given: ModelConfig) -> Iterator[str]:
     version = f"version {serving.version} is of kind {serving.runtime}"
-    for_code = replace(given.for_code, volumes=given.volumes, links={})
+    for_code = replace(given.for_code, volumes=given.volumes, no_secondary=given.no_secondary, links={})
     if for_code and not runs_code(serving.runtime):
         yield f"{version}, which runs no code of yours: it does not use {some_of(list(entries(for_code)))}"
     if given.cache_dirs and not serving.needs.container:

@@ -110,6 +110,7 @@ class ClusterSettings(SettingsSource):
             volumes=config.volumes if has_code else (),
             keeps=has_code and self._node.machine.has_volume(version.model),
             is_ephemeral=has_code and config.ephemeral and self._node.machine.volumes.find(version.model) is not None,
+            no_secondary=has_code and config.no_secondary,
             hosts=config.hosts,
             served_at=self._served_at(version.model) if version.runtime == WEB else (),
             links=tuple(sorted(links_in(config.links))) if version.needs.container else (),

@@ -22,6 +22,13 @@ def contents(volume: VolumeInfo) -> str:
     return ", ".join([*volume.paths, *["(what the app writes)"] * volume.keeps]) or "(unused; its files stay)"
 
 
+def cost_of_loss(volume: VolumeInfo) -> str:
+    """What would go with its holder's machine now."""
+    if volume.secondary is not None:
+        return "nothing"
+    return f"the writes since {in_words(volume.copies[0])}" if volume.copies else "all its files"
+
+
 def in_words(copy: VolumeCopyInfo) -> str:
     return f"copy {copy.number} of {copy.time} ({age(copy)} old)"
 

@@ -88,7 +88,7 @@ class VolumeService:
         refusal = f"{volume.holder_name} cannot make a fresh copy"
         instead = f"`--copy {volume.source}` gets the last one" if volume.source else "see `idunno volume ls`"
         state = state_of(self._machine, volume)
-        if volume.holder is None or state in ("away", "lost"):
+        if volume.holder is None or state in api.UNREACHABLE_STATES:
             raise Conflict(f"{refusal}, because the volume is {state}: {instead}")
         try:
             await self._node.peers.to(volume.holder).call(api.HOLDER_COPY, ByModel(volume.model), timeout_s=timeout_s)

@@ -15,6 +15,7 @@ from idunno.coordinator.state_machine.schema.effects import Effect, ModelChanged
 from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of
 from idunno.coordinator.state_machine.schema.volumes import AnswerMove, MoveVolume, VolumeRecord
 from idunno.coordinator.state_machine.state.registry_state import reason_of
+from idunno.features.volumes.api import UNREACHABLE_STATES
 from idunno.features.volumes.core import moves
 from idunno.features.volumes.core.views import state_of
 from idunno.features.volumes.service.arrivals import Arrivals
@@ -60,7 +61,7 @@ class VolumeMoves:
     async def begin(self, volume: VolumeRecord, node: NodeId | None, actor: Actor, reason: str = "") -> None:
         """`node`: None for the best one. Raises Conflict, NotLeader."""
         refusal = f"the volume of {volume.model} cannot move"
-        if (state := state_of(self._machine, volume)) in ("away", "lost"):
+        if (state := state_of(self._machine, volume)) in UNREACHABLE_STATES:
             raise Conflict(f"{refusal}, because it is {state}: see `idunno volume show {volume.model}`")
         targets, node = self._targets(volume), node or volume.target
         if node is None and not targets:

@@ -42,8 +42,8 @@ FULL = ModelConfig(
     ("/models", "/root/.cache"),
     10**11,
 )
-SLEEPING = ModelConfig(sleep_after=900, ephemeral=True)
-"""The settings of version 11. FULL cannot sleep beside its minimum of workers."""
+SLEEPING = ModelConfig(sleep_after=900, ephemeral=True, no_secondary=True)
+"""The settings of versions 11 and 12. FULL cannot sleep beside its minimum of workers."""
 
 
 def test_every_setting_is_shown_under_a_key_that_removes_only_it():

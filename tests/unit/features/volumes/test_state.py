@@ -40,7 +40,7 @@ def workers(world):
 
 
 def problems(world):
-    return [(one.kind, one.level) for one in volume_problems(world.machine)]
+    return [(one.kind, one.level) for one in volume_problems(world.machine, world.now_ms)]
 
 
 @pytest.mark.parametrize(
@@ -79,7 +79,7 @@ def test_a_silent_holder_is_never_replaced(world):
 
 def test_a_failed_holder_may_be_running_behind_a_broken_link(world):
     fail(world, N1)
-    (problem,) = volume_problems(world.machine)
+    (problem,) = volume_problems(world.machine, world.now_ms)
     assert "start that node, or run `idunno doctor` if it is running" in problem.why
 
 
@@ -133,7 +133,7 @@ def test_a_failing_copy_calls_a_move_off(world):
     with pytest.raises(Conflict, match="called off"):
         by_holder(world, v.ReleaseVolume)
     assert problems(world) == [("volume-copy", "soon"), ("volume-full", "now")]
-    assert "secret" not in str(list(volume_problems(world.machine)))
+    assert "secret" not in str(list(volume_problems(world.machine, world.now_ms)))
 
 
 def test_a_move_for_the_next_version_prefers_a_node_that_runs_both(world):
