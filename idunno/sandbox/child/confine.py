@@ -129,11 +129,13 @@ def confine(
 
 def confine_files(folders: Iterable[str]) -> None:
     """Restrict a helper of the node to the files below `folders`. It keeps its capabilities, and
-    must have imported its modules, and started no thread. Without Landlock, or with one that would
-    forbid moves, it does nothing: the helper's own checks come first. Raises OSError."""
+    must have started no thread. Without Landlock, or with one that would forbid moves, it does
+    nothing: the helper's own checks come first. Raises OSError."""
     if landlock_version() >= 2:
         _call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
-        _restrict((), (), folders, _EXECUTE | _MAKE_DEVICE | _IOCTL_DEV, (), may_connect=True)
+        # The standard library imports some modules at their first use.
+        library = [path for path in sys.path if path.startswith((sys.base_prefix, sys.base_exec_prefix))]
+        _restrict(library, (), folders, _EXECUTE | _MAKE_DEVICE | _IOCTL_DEV, (), may_connect=True)
 
 
 def install_filter(program: bytes) -> None:

@@ -35,6 +35,17 @@ BROKEN: Final = "broken"
 RESTED: Final = "rested"
 """With whether the secondary has all files as they are now."""
 
+# Between a node and its receiver, which first gets PAIR.
+STOP: Final = "stop"
+"""From the node: acknowledge nothing more, drop an unfinished transaction, and sync the files. The
+response is STOPPED, or else BROKEN, which may also come at any time: the folder is not whole."""
+STOPPED: Final = "stopped"
+"""With the end of the last lease that it has granted, in ns of CLOCK_BOOTTIME."""
+SILENT: Final = "silent"
+"""The holder was not heard for a lease, or the connection has ended. The folder is still whole."""
+HEARD: Final = "heard"
+"""The silence has ended."""
+
 # From a process's launcher or supervisor.
 MOUNTED: Final = "mounted"
 """With an Offer, and the descriptor of /dev/fuse. The sender serves the mount from then on."""

@@ -65,7 +65,7 @@ def unpacked_status(data: memoryview) -> Status:
     if len(data) != STATUS_BYTES:
         raise Corrupt("a status has the wrong length")
     mode, user, group, seconds, nanoseconds = _STATUS.unpack(data)
-    if mode > 0o7777 or nanoseconds >= 10**9 or max(user, group) >= 2**32:
+    if mode > 0o7777 or nanoseconds >= 10**9 or max(user, group) >= 2**31:
         raise Corrupt("a status is out of range")
     return Status(mode, user, group, seconds * 10**9 + nanoseconds)
 
