@@ -2,7 +2,7 @@
 
 Rule 1: While a name has paths or kept files, only its holder is a worker of any of its versions.
 Rule 2: A volume that may be written gets another holder only by a release, a restore, or the
-        promotion of its secondary (volume_secondaries.py). A restore never overrules a secondary.
+        promotion of its secondary (volume_secondaries.py). The first two need it to have none.
 Rule 3: Only the serving version is in use, and one that is about to replace it.
 """
 
@@ -417,6 +417,8 @@ def _release(machine: MachineState, command: v.ReleaseVolume, caller: Caller) ->
     volume = held(machine, command, caller)
     if not volume.must_release:
         raise Conflict(f"the move of the volume of {volume.model} was called off: see `idunno volume ls`")
+    if volume.secondary is not None:
+        raise Conflict(f"{volume.secondary_name} may have newer files of {volume.model}: drop that secondary first")
     if command.copy is not None:
         volume = _add_copy(machine, volume, command.copy)
     return _change_holder(machine, volume, volume.target, volume.source)

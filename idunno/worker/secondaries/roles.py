@@ -9,6 +9,8 @@ Rule 3: A secondary that has all files never drops itself, since the holder may 
         It stops acknowledging, and a living holder drops it.
 Rule 4: A secondary takes over only after its stop. Unless the holder has yielded, it also waits
         until the last lease has ended.
+Rule 5: The holder proposes a drop only just after a confirmed read. One that can send but not hear
+        would else lose its secondary, and still not serve.
 """
 
 from __future__ import annotations
