@@ -10,6 +10,8 @@ from idunno.models.known.store_layouts import LAYOUTS, folder_stores_in
 
 JOURNALS: Final = ("-wal", "-journal")
 """Those of SQLite."""
+SHARED_MEMORY: Final = "-shm"
+"""SQLite builds this file again from the others."""
 _COMPANIONS: Final = {
     "-wal": ("",),  # SQLite
     "-journal": ("",),
@@ -19,7 +21,7 @@ _COMPANIONS: Final = {
 }
 """For a store with any name: the suffix of one file, and the suffixes of the others."""
 _SUFFIXES: Final = tuple(_COMPANIONS)
-_MARKERS: Final = frozenset(marker for layout in LAYOUTS for marker in layout.markers)
+MARKERS: Final = frozenset(marker for layout in LAYOUTS for marker in layout.markers)
 
 
 def stores_in(names: Collection[str]) -> list[set[str]]:
@@ -27,7 +29,7 @@ def stores_in(names: Collection[str]) -> list[set[str]]:
     present = set(names)
     groups = [_companions_of(name, present) for name in present if name.endswith(_SUFFIXES)]
     stores = [group for group in groups if len(group) > 1]
-    if not present.isdisjoint(_MARKERS):
+    if not present.isdisjoint(MARKERS):
         stores += folder_stores_in(present)
     return _merged(stores) if stores else []
 
@@ -43,6 +45,20 @@ def is_store_data(name: str, names: Collection[str]) -> bool:
 def is_backup(name: str, names: Collection[str]) -> bool:
     """Whether it is the copy of its index that dbm.dumb makes, also after mere reads."""
     return name.endswith(".bak") and all(name.removesuffix(".bak") + suffix in names for suffix in (".dir", ".dat"))
+
+
+def is_empty_database(name: str, size: int) -> bool:
+    """A mere query creates those."""
+    return not size and name.endswith((*JOURNALS, ".db", ".sqlite", ".sqlite3"))
+
+
+def possible_companions(name: str) -> set[str]:
+    """The names that would form a store with this one, if its folder had them."""
+    families = [(suffix, *others) for suffix, others in _COMPANIONS.items()]
+    stems = {name.removesuffix(suffix) for family in families for suffix in family if name.endswith(suffix)}
+    return {
+        stem + suffix for stem in stems for family in families if name.removeprefix(stem) in family for suffix in family
+    } - {name, ""}
 
 
 def without_journal(name: str) -> str:

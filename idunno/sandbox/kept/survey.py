@@ -18,12 +18,10 @@ from idunno.sandbox.kept.loans import Loan
 from idunno.sandbox.kept.moving import FILE, FOLDER, NOT_THERE, entries_of, handle, opened
 from idunno.sandbox.kept.names import by_folder, is_within, joined, parents_of
 from idunno.sandbox.kept.originals import Originals
-from idunno.sandbox.kept.stores import JOURNALS, is_backup, is_store_data, stores_in, without_journal
+from idunno.sandbox.kept.stores import JOURNALS, is_backup, is_empty_database, is_store_data, stores_in, without_journal
 from idunno.sandbox.volumes import trees
 from idunno.sandbox.volumes.layout import DISCARDED, UNFINISHED
 
-_EMPTY_DATABASES: Final = (*JOURNALS, ".db", ".sqlite", ".sqlite3")
-"""A mere query creates these."""
 _PAGE_BYTES_MIN: Final = 512
 """The size of a database is a multiple of this, so few other files are opened."""
 
@@ -190,7 +188,7 @@ class Survey:
         ):
             return False
         name, kind, size = path.rpartition("/")[2], self._kinds.of(path), status.st_size
-        if kind is DROPPED or (not size and name.endswith(_EMPTY_DATABASES)) or is_backup(name, entries):
+        if kind is DROPPED or is_empty_database(name, size) or is_backup(name, entries):
             return False
         is_database = size % _PAGE_BYTES_MIN == 0 and is_database_file(handle(folder, name))
         if kind is TEMPORARY and not is_store_data(name, self._names_seen(path.rpartition("/")[0], entries)):

@@ -93,19 +93,19 @@ def open_to_read(found: Found) -> int:
     return os.open(found.handle, os.O_RDONLY)
 
 
-def pieces_of(found: Found) -> Iterator[tuple[int, bytes]]:
+def pieces_of(found: Found, piece_bytes: int = PIECE_BYTES_MAX) -> Iterator[tuple[int, bytes]]:
     allow(found, os.R_OK)
-    return pieces(found.handle, found.status.st_size)
+    return pieces(found.handle, found.status.st_size, piece_bytes)
 
 
-def pieces(path: str | Path, size: int) -> Iterator[tuple[int, bytes]]:
+def pieces(path: str | Path, size: int, piece_bytes: int = PIECE_BYTES_MAX) -> Iterator[tuple[int, bytes]]:
     """The data in a regular file's first `size` bytes, by offset, without its holes."""
     with closing(os.open(path, os.O_RDONLY)) as file:
         end = 0
         while end < size and (extent := next_extent(file, end)):
             start, end = extent[0], min(extent[1], size)
-            for offset in range(start, end, PIECE_BYTES_MAX):
-                if data := os.pread(file, min(PIECE_BYTES_MAX, end - offset), offset):
+            for offset in range(start, end, piece_bytes):
+                if data := os.pread(file, min(piece_bytes, end - offset), offset):
                     yield offset, data
 
 

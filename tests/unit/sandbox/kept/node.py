@@ -161,7 +161,7 @@ class Container(Process):
     of its layers, the topmost first."""
 
     def __init__(self, node, name, image, working="app", home="root", **options):
-        lower = [str(write(node.directory / f"images/{name}-{at}", tree)) for at, tree in enumerate(image)]
+        lower = [str(write(node.directory / f"containers/images/{name}-{at}", tree)) for at, tree in enumerate(image)]
         layer = Layer(working, home, in_container=True, lower=lower)
         super().__init__(node, name, node.directory / "containers" / name, layer, **options)
         self.root = write(self.folder / "layers/1/diff", {"etc/mtab": ""})

@@ -1,0 +1,51 @@
+"""Brings the replica up to date with what happens between two processes: taking back, lending, and
+the first fill of a declared path. These move and add files, but write into none."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from idunno.formats.volume_copies import DELETED_FILE, PLACES_FILE
+from idunno.sandbox.kept.names import joined, parents_of
+from idunno.sandbox.kept.stores import SHARED_MEMORY
+from idunno.sandbox.secondary.ledger import FOLDER, Ledger
+from idunno.sandbox.secondary.locations import Locations, listings
+from idunno.sandbox.secondary.replica import Replica
+
+
+def compare(replica: Replica, locations: Locations, written: Collection[int] = ()) -> None:
+    """`written`: the inodes whose content may have changed all the same. Raises OSError."""
+    lacking = _present(replica.ledger, locations)
+    folders = {name.rpartition("/")[0] for name in lacking}
+    folders.update(*map(parents_of, list(folders)))
+
+    def stays(name: str, inode: int) -> bool:
+        if name in (PLACES_FILE, DELETED_FILE) or inode in written:  # a second replacement may reuse an inode
+            return False
+        if lacking.get(name) == inode:
+            del lacking[name]
+            return True
+        return inode == FOLDER and name in folders
+
+    replica.remove_record(DELETED_FILE)
+    replica.prune(replica.ledger.top, "", stays)
+    for name, inode in lacking.items():
+        replica.add(name, inode)
+    replica.send_owners()
+
+
+def _present(ledger: Ledger, locations: Locations) -> dict[str, int]:
+    """The inode for each name. The ledger has all that can be lent, maybe under another name."""
+    present = {
+        joined(folder, own_name): inode
+        for folder, inodes in listings(locations.files)
+        for own_name, inode in inodes.items()
+        if not (inode != FOLDER and own_name.endswith(SHARED_MEMORY) and own_name.removesuffix(SHARED_MEMORY) in inodes)
+    }
+
+    def is_lent(name: str, inode: int) -> bool:
+        return ledger.find(name) is not None if inode == FOLDER else ledger.has_inode(inode)
+
+    for name, inode in () if locations.lent is None else locations.lent.entries(is_lent):
+        present.setdefault(name, inode)
+    return present

@@ -1,0 +1,134 @@
+"""Whatever an app does, its secondary has what its volume would keep if the process ended now."""
+
+import os
+import random
+import shutil
+from contextlib import ExitStack, suppress
+
+import pytest
+
+from idunno.sandbox.kept import view
+from tests.unit.sandbox.following.pair import Pair
+from tests.unit.sandbox.fuse.mounts import private_mounts
+from tests.unit.sandbox.kept.node import Node, files, read, write
+
+SHIPPED = {
+    "app.py": "code",
+    "a.json": "shipped a",
+    "weights": "large weights",
+    "data/b.csv": "shipped b",
+    "data/deep/c.txt": "shipped c",
+    "store/chroma.sqlite3": "shipped store",
+    "store/0a1b2c3d-0a1b-0a1b-0a1b-0a1b2c3d4e5f/header.bin": "shipped index",
+    "notes.db": "shipped notes",
+}
+FOLDERS = ["data", "data/deep", "new", "new/inner", "other", "store", "__pycache__"]
+NAMES = ["a.json", "b.csv", "c.txt", "weights", "x.tmp", "app.log", "notes.db", "notes.db-wal", "chroma.sqlite3"]
+
+
+@pytest.fixture
+def pair(tmp_path):
+    with private_mounts(), ExitStack() as held:
+        yield Pair(Node(tmp_path), held)
+
+
+def start(pair, in_container, version=SHIPPED):
+    if in_container:
+        app = pair.node.container({f"app/{name}": text for name, text in version.items()})
+        return app, pair.start_container(app)
+    app = pair.node.sandbox(version)
+    return app, pair.start_sandbox(app)
+
+
+def end(pair, app):
+    pair.unmount()
+    app.end()
+    pair.rest()
+
+
+def change(chance, working):
+    """One random change, which may be impossible."""
+
+    def path():
+        return working / chance.choice(["", "", *FOLDERS]) / chance.choice(NAMES)
+
+    def folder():
+        return working / chance.choice(FOLDERS)
+
+    def written(mode):
+        if not (file := path()).is_symlink():
+            with file.open(mode) as opened:
+                opened.seek(0 if mode == "w" else chance.choice([0, 5, 300_000]))
+                opened.write(f"{chance.random()}" * chance.choice([1, 1, 1, 30_000]))
+
+    def truncated():
+        if not (file := path()).is_symlink():
+            os.truncate(file, chance.choice([1, 3, 400_000]))
+
+    steps = [
+        *[lambda: written("w"), lambda: written("a"), lambda: written("r+")] * 2,
+        *[lambda: path().replace(path())] * 3,
+        *[lambda: folder().mkdir()] * 2,
+        truncated,
+        lambda: path().unlink(),
+        lambda: os.link(path(), path(), follow_symlinks=False),
+        lambda: path().symlink_to(f"nowhere-{chance.random()}"),
+        lambda: folder().replace(folder()),
+        lambda: chance.random() < 0.3 and shutil.rmtree(folder()),
+    ]
+    with suppress(OSError):
+        chance.choice(steps)()
+
+
+def assert_secondary_is_current(pair, working):
+    tree, listed = pair.stored()
+    secondary, kept, seen = files(tree), files(pair.node.copy()), files(read(working, follows_given=True))
+    kept = {name: text for name, text in kept.items() if text or not name.endswith("-wal")}
+    assert [name for name in kept if secondary.get(name) != kept[name]] == []
+    assert [name for name in secondary if secondary[name] != seen.get(name)] == []
+    with view.lent_by(pair.node.volume) as lent:
+        assert lent.deletions(pair.node.top) - tree.keys() <= listed
+    assert not listed.intersection(seen) - tree.keys()
+
+
+@pytest.mark.parametrize("in_container", [False, True])
+@pytest.mark.parametrize("seed", range(int(os.environ.get("SEEDS", "3"))))
+def test_the_secondary_has_all_that_is_kept_after_random_changes(pair, in_container, seed):
+    chance = random.Random(seed)
+    pair.begin_fill()
+    for _ in range(3):
+        app, working = start(pair, in_container)
+        pair.loaded(app)
+        for _ in range(3):
+            if chance.random() < 0.3:
+                pair.begin_fill()
+            for _ in range(40):
+                change(chance, working)
+            assert_secondary_is_current(pair, working)
+        end(pair, app)
+        pair.await_fill()
+        assert pair.rest() == [True]
+        assert read(pair.secondary) == read(pair.node.top)
+
+
+@pytest.mark.parametrize("in_container", [False, True])
+def test_what_only_the_load_writes_or_a_request_reads_is_not_sent(pair, in_container):
+    pair.begin_fill()
+    app, working = start(pair, in_container)
+    write(working, {"index/part": "built"})
+    pair.loaded(app)
+    (working / "notes.db").open("r+").close()
+    write(working, {"notes.db-wal": "", "notes.db-shm": "locks", "app.log": "a line", "upload": "new"})
+    assert files(pair.stored()[0]).keys() == {"upload"}
+
+
+@pytest.mark.parametrize("in_container", [False, True])
+def test_a_load_that_converts_a_kept_file_sends_the_new_one_with_the_removal(pair, in_container):
+    write(pair.node.top, {"old.json": "rows"})
+    pair.rest()
+    pair.begin_fill()
+    _, working = start(pair, in_container)
+    write(working, {"new.db": "converted rows"})
+    assert "new.db" not in pair.stored()[0]
+    (working / "old.json").unlink()
+    assert files(pair.stored()[0]).keys() == {"new.db"}
