@@ -13,6 +13,7 @@ from idunno.models.kinds import entry_of, kind
 from idunno.models.kinds.launch import Launch
 from idunno.models.kinds.run_files import RunFiles
 from idunno.sandbox.child.after_import import after_import
+from idunno.sandbox.fuse import in_sandbox
 from idunno.sandbox.kept import deleted, lending
 from idunno.sandbox.kept.names import Bases
 from idunno.sandbox.volumes.layout import FIXED_PATHS
@@ -37,6 +38,7 @@ def link_volume(request: Load) -> None:
             declared = [str(link.relative_to(home)) for link in links]
             lending.remove_hidden(lending.hidden(top, bases, declared, home), home)
             lending.lend(top, bases, declared, home)
+        in_sandbox.on_lent()
     except OSError as error:
         raise ModelFailed(f"the volume cannot be used: {error}") from None
     if links:

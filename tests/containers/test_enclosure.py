@@ -22,8 +22,10 @@ from idunno.models.images.archive import read_archive
 from idunno.sandbox.containers.podman import FOLDER, Podman, remove_all
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.sandboxes import Sandboxes
+from idunno.sandbox.secondary import probe
 from tests.cluster.harness import until
 from tests.containers.engine import program
+from tests.deploy.programs import need_root
 from tests.integration.sandbox import servers
 from tests.unit.worker.images.support import Worker, version_of
 
@@ -113,6 +115,12 @@ def runs(pid):
 
 async def test_the_trial_passes_and_leaves_nothing(tmp_path):
     assert await Podman(tmp_path).trial() == ""
+    assert not os.listdir(tmp_path / FOLDER)
+
+
+def test_the_trial_on_a_mount_passes_and_leaves_nothing(tmp_path):
+    need_root("open /dev/fuse")
+    assert probe.why_not(str(tmp_path), in_container=True) == ""
     assert not os.listdir(tmp_path / FOLDER)
 
 

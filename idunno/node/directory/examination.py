@@ -34,6 +34,7 @@ from idunno.node.directory.config import NodeConfig
 from idunno.node.directory.identity import IDENTITY_FILE
 from idunno.node.directory.keyless import keyless_findings
 from idunno.node.directory.unit_findings import unit_findings
+from idunno.sandbox.volumes.layout import FILES, SUBORDINATE, VOLUMES
 
 TEST_BYTES: Final = 8 * 1024 * 1024
 PIECE_BYTES: Final = 2 * 1024 * 1024
@@ -41,13 +42,14 @@ SYNCS: Final = 9
 PART_S: Final = 1.0
 """The time limit of each half of the disk test."""
 CHILD_S: Final = 5.0
-"""The time limit for loading the tree kernel and, meanwhile, trying the sandbox. A node has 10 s
-for all its tests."""
+"""The time limit for loading the tree kernel and, meanwhile, trying the sandbox and FUSE. A node
+has 10 s for all its tests."""
 PYTHON: Final = (sys.executable, "-P", "-m")
 
 
 def examine(directory: Path, config: NodeConfig) -> Facts:
     from idunno.sandbox.child.confine import forbids_moves, why_any_port, why_not  # it needs ctypes
+    from idunno.sandbox.secondary import probe
 
     space = os.statvfs(directory)
     facts = Facts(
@@ -64,13 +66,15 @@ def examine(directory: Path, config: NodeConfig) -> Facts:
         access=keyless_findings(config),
         service=unit_findings(directory, config.name, config.stop_s),
         is_noexec=bool(space.f_flag & os.ST_NOEXEC),
+        has_volumes=any(not exists(one.with_name(SUBORDINATE)) for one in directory.glob(f"{VOLUMES}/*/{FILES}")),
     )
-    with ThreadPoolExecutor(1) as pool:
+    with ThreadPoolExecutor(2) as pool:
         kernel = pool.submit(_tree_kernel)
+        mount = pool.submit(probe.why_not, str(directory), in_container=False, timeout_s=CHILD_S)
         if config.sandbox and not why_not():
             facts.sandbox_trial = _try_sandbox(directory)
             facts.sandbox_lacks_ports = config.model_network == "granted" and bool(why_any_port())
-        facts.tree_kernel = kernel.result()
+        facts.tree_kernel, facts.why_no_mount = kernel.result(), mount.result()
     try:
         facts.sync_ms, facts.write_mb_per_s = _test_disk(directory, is_full=facts.free_bytes < 16 * TEST_BYTES)
     except OSError as error:

@@ -34,7 +34,7 @@ LOG_S: Final = 30.0
 
 class ContainerCheck:
     """This node's support for containers. `setting`: `containers` of node.toml. `why_not`, which
-    blocks, and `trial` return a fault with its fix, or ""."""
+    blocks, `trial` and `why_no_mount`, which blocks too, return a fault with its fix, or ""."""
 
     def __init__(
         self,
@@ -43,9 +43,10 @@ class ContainerCheck:
         setting: str,
         why_not: Callable[[], str],
         trial: Callable[[], Awaitable[str]],
+        why_no_mount: Callable[[], str],
     ) -> None:
         self._node, self._introduction, self._setting = node, introduction, setting
-        self._why_not, self._trial = why_not, trial
+        self._why_not, self._trial, self._why_no_mount = why_not, trial, why_no_mount
         self._is_wanted = self._has_passed = False
         self._trial_fault = ""
         self._tasks = Tasks()
@@ -126,7 +127,11 @@ class ContainerCheck:
             return Trial(is_off=True)
         if lacks := await asyncio.to_thread(self._why_not):
             return Trial(lacks=lacks)
+        fault, why_no_mount = await asyncio.gather(self._present_fault(), asyncio.to_thread(self._why_no_mount))
+        return Trial(fault=fault, why_no_mount=None if fault else why_no_mount)
+
+    async def _present_fault(self) -> str:
         if self._has_passed:
-            return Trial(fault=await self._trial())
+            return await self._trial()
         await self._check_with_trial()
-        return Trial(fault=self._support.why_not)
+        return self._support.why_not

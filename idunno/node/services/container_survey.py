@@ -11,6 +11,7 @@ from idunno.base.ids import check_label
 from idunno.coordinator.state_machine import fitting
 from idunno.features.doctor.api import CHECK_CONTAINERS, CheckContainers, Finding, Findings
 from idunno.features.doctor.core.containers import of_containers
+from idunno.features.doctor.core.mounts import of_mounts
 from idunno.models.hosted.containers import own_architecture
 from idunno.models.hosted.needs import Needs
 from idunno.node.services.container_support import EXAMINE_CONTAINERS, TRY_CONTAINERS
@@ -85,4 +86,7 @@ class ContainerSurvey:
             for record in machine.registry.models()
             if record.needs.container and not record.unloaded_by
         }
-        return Findings([*of_containers({names[node]: trial for node, trial in trials.items()}, fit), *unchecked])
+        of_starts = of_containers({names[node]: trial for node, trial in trials.items()}, fit)
+        reasons = {names[node]: one.why_no_mount for node, one in trials.items() if one.why_no_mount is not None}
+        holders = [one.holder_name for one in machine.volumes.records() if one.model in fit and len(names) > 1]
+        return Findings([*of_starts, *of_mounts("a container", reasons, holders), *unchecked])

@@ -60,6 +60,12 @@ def node_sandboxes(directory: Path, config: NodeConfig, memory: Memory) -> Sandb
     return Sandboxes(str(directory), limits, is_on=config.sandbox, guard=guard)
 
 
+def _why_no_mount(directory: str) -> str:
+    from idunno.sandbox.secondary import probe  # it would slow the node's start
+
+    return probe.why_not(directory, in_container=True)
+
+
 def _why_no_containers() -> str:
     from idunno.sandbox.containers.requirements import why_not  # it would slow the node's start
 
@@ -96,7 +102,12 @@ class UserCode:
             node.applier.subscribe(lambda index, effect: sets.on_change(getattr(effect, "model", "")), ModelChanged)
             self.volumes = HeldVolumes(node, sandboxes.directory, sets)
             self.containers = ContainerCheck(
-                node, introduction, config.containers, _why_no_containers, lambda: sandboxes.podman.trial()
+                node,
+                introduction,
+                config.containers,
+                _why_no_containers,
+                lambda: sandboxes.podman.trial(),
+                lambda: _why_no_mount(sandboxes.directory),
             )
             ContainerSurvey(node)
             ImageRoom(node, sandboxes, lambda: self._images)

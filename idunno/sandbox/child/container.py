@@ -27,8 +27,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import idunno
 from idunno.base.errors import ModelFailed
 from idunno.models.hosted import link_advice
+from idunno.sandbox import namespaces
 from idunno.sandbox.cards.plan import CardPlan
-from idunno.sandbox.child import namespaces
 from idunno.sandbox.child.container_usage import UsageFile
 from idunno.sandbox.volumes.layout import VolumeMount
 
@@ -184,9 +184,12 @@ def joining(plan: ContainerPlan) -> Iterator[None]:
     ours, theirs = socket.socketpair()
     handed_over = {channel for _, _, channel in plan.links}.union(CardPlan(*plan.cards).held if plan.cards else ())
     handed_over.add(plan.commands)
+    volume = VolumeMount(*plan.volume) if plan.volume else None
+    if volume is not None and volume.sender is not None:
+        handed_over.add(volume.sender)
     with theirs:
         command = helper_command("supervisor", json.dumps(plan))
-        inherited = [plan.usage, VolumeMount(*plan.volume).lock] if plan.volume else [plan.usage]
+        inherited = [plan.usage] if volume is None else [plan.usage, volume.lock]
         inherited += handed_over
         supervisor = subprocess.Popen(command, stdin=theirs.fileno(), stdout=subprocess.DEVNULL, pass_fds=inherited)
     for descriptor in handed_over:

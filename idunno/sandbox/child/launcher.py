@@ -60,6 +60,10 @@ class Plan(NamedTuple):
     lent: str = ""
     bytecode: str = ""
     """Both as in Environment."""
+    sender: int | None = None
+    """As in VolumeMount, for a process without a container."""
+    directory: str = ""
+    """The node's, which the mount then covers."""
 
 
 def launch() -> None:
@@ -80,6 +84,8 @@ def launch() -> None:
 
     die_with(plan.parent)
     restrictions.own_folder = plan.write
+    if plan.sender is not None:
+        _enter_mount(plan.sender, plan)
     if plan.container:
         from idunno.sandbox.child import container
 
@@ -117,6 +123,15 @@ def launch() -> None:
     gc.freeze()
     gc.enable()
     entry.main()
+
+
+def _enter_mount(sender: int, plan: Plan) -> None:
+    from idunno.sandbox.fuse import in_sandbox  # few processes need it
+
+    try:
+        in_sandbox.enter(sender, plan.directory, plan.write, plan.volume)
+    except OSError as error:
+        sys.exit(f"its volume cannot be mounted: {error}; `idunno doctor` names the fix")
 
 
 def _import_own_code(module: str, plan: Plan, package: str) -> None:

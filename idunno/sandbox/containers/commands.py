@@ -7,10 +7,11 @@ import socket
 import subprocess
 import sys
 from collections.abc import Callable
+from pathlib import Path
 from typing import Final
 
 from idunno.ipc.parent import die_with
-from idunno.sandbox.child import namespaces
+from idunno.sandbox import namespaces
 from idunno.sandbox.containers import creation, netlink
 from idunno.sandbox.containers.configuration import Storage, error_in
 from idunno.sandbox.containers.enclosure import IMAGES, TEMPORARY, Enclosure, Mount
@@ -49,15 +50,20 @@ def _listen_on_loopback() -> socket.socket:
 
 
 def _trial(users: Users, scratch: str) -> None:
-    """Run the machine's own `true` in an empty image."""
     with creation.enclosure_for(users, scratch) as enclosure:
-        Network(enclosure.namespace("net"))
-        enclosure.podman("import", "--quiet", "-", "localhost/empty", given=_EMPTY_TAR)
-        options = creation.run_options(enclosure, {}, ["/bin/true"], has_ports=False)
-        programs = [f"--volume={folder}:{folder}:ro" for folder in _PROGRAMS if os.path.isdir(folder)]
-        enclosure.podman("run", "--detach", *options, *programs, "localhost/empty")
-        if status := creation.exit_status(enclosure):
-            raise OSError(f"a test container ended with exit status {status}")
+        try_container(enclosure, scratch)
+
+
+def try_container(enclosure: Enclosure, scratch: str, prepare: Callable[[Path], None] = lambda root: None) -> None:
+    """Run the machine's own `true` in an empty image. `prepare` gets the root of its layer."""
+    Network(enclosure.namespace("net"))
+    enclosure.podman("import", "--quiet", "-", "localhost/empty", given=_EMPTY_TAR)
+    options = creation.run_options(enclosure, {}, ["/bin/true"], has_ports=False)
+    programs = [f"--volume={folder}:{folder}:ro" for folder in _PROGRAMS if os.path.isdir(folder)]
+    prepare(creation.create(enclosure, [*options, *programs], "localhost/empty", scratch))
+    enclosure.podman("start", creation.NAME)
+    if status := creation.exit_status(enclosure):
+        raise OSError(f"a test container ended with exit status {status}")
 
 
 def remove_folder(folder: str) -> None:

@@ -33,6 +33,7 @@ LINE_BYTES_MAX: Final = 60_000
 POLL_S: Final = 0.02
 _MONITOR_PID: Final = f"{HOME}/conmon.pid"
 _EMPTY: Final = f"{HOME}/empty"
+_MOUNT: Final = f"{HOME}/mount"
 _FIRST_PID: Final = f"{HOME}/first.pid"
 _VARIABLE_NAME: Final = re.compile(r"[\w.-]+")
 _UNMAPPED_USER: Final = re.compile(r"(setup user|set[ug]id|setgroups).*(invalid argument|unmapped)")
@@ -185,6 +186,14 @@ def create(enclosure: Enclosure, options: Sequence[str], image: str, scratch: st
     enclosure.podman("create", *options, "--", image)
     (root,) = set(Path(scratch).glob("*/diff")) - before
     return root
+
+
+def cover(enclosure: Enclosure, root: Path, files: Path, sender: int) -> None:
+    """Put the created container's layer and its volume on a mount of the sender. Raises OSError."""
+    from idunno.sandbox.fuse import in_container  # few containers need it
+
+    upper = in_container.Folder(root, "/".join([SCRATCH, *root.parts[-2:]]))
+    in_container.cover(sender, enclosure.namespace("mount"), _MOUNT, upper, in_container.Folder(files, VOLUME))
 
 
 def make_folders(enclosure: Enclosure, folders: Sequence[str]) -> None:

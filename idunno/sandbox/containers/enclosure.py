@@ -10,8 +10,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
+from idunno.sandbox import namespaces
 from idunno.sandbox.cards.plan import CDI_FILE, CardPlan
-from idunno.sandbox.child import namespaces, reaper, system_calls
+from idunno.sandbox.child import reaper, system_calls
 from idunno.sandbox.child.confine import install_filter
 from idunno.sandbox.containers import configuration
 from idunno.sandbox.containers.users import WAIT, Users, await_pid

@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from idunno.sandbox.child import namespaces
+from idunno.sandbox import namespaces
 from idunno.sandbox.child.container import ContainerPlan
 from idunno.sandbox.containers import netlink
 from idunno.sandbox.containers.network import BACKLOG, Network, filter_packets, link_address

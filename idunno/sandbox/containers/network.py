@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from idunno.sandbox.child import namespaces
+from idunno.sandbox import namespaces
 from idunno.sandbox.containers import netlink
 
 GATEWAY: Final = "169.254.77.1"

@@ -42,7 +42,7 @@ def why_not() -> str:
     """Why this process cannot run containers, with the fix; "" if only a trial can tell."""
     if not sys.platform.startswith("linux") or os.uname().machine not in MACHINES:
         return "its system is not Linux on x86-64 or ARM64"
-    if _is_in_container():
+    if is_in_container():
         return "it runs in a container itself: run the node directly on a machine"
     system = own_distribution()
     return _why_old_system(system) or _why_no_programs(system) or _why_no_ids()
@@ -96,7 +96,7 @@ def _lacks_runc() -> bool:
     return not _CGROUP_V2_MARK.exists() and not find_program("runc")
 
 
-def _is_in_container() -> bool:
+def is_in_container() -> bool:
     """A virtual machine made from an image may have a mark too, but has all capabilities."""
     if not any(map(os.path.exists, _CONTAINER_MARKS)):
         return False

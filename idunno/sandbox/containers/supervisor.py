@@ -191,6 +191,7 @@ class Supervisor:
         creation.make_folders(enclosure, [*lacking, *self._image.volumes])
         if volume is not None:
             volume.lend(root)
+            volume.cover(root)
             self._links = volume.link(warn)
 
     def _copy_output(self, pipe: int) -> None:

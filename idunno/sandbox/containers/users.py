@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from idunno.sandbox.child import namespaces
+from idunno.sandbox import namespaces
 from idunno.sandbox.containers import configuration
 
 ROOT_FIRST_ID: Final = 0x7000_0000

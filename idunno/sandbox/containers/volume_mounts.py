@@ -69,8 +69,8 @@ def cache_mounts(
 
 
 class VolumeMounts:
-    """Call `fill` before the container is created, and `lend` and `link` before it starts. They
-    raise OSError."""
+    """Call `fill` before the container is created, and `lend`, `cover` and `link` before it
+    starts. They raise OSError."""
 
     def __init__(
         self,
@@ -79,7 +79,7 @@ class VolumeMounts:
         image: ImageFiles,
         layer: Layer,
     ) -> None:
-        self._enclosure, self._top = enclosure, Path(volume.files)
+        self._enclosure, self._top, self._sender = enclosure, Path(volume.files), volume.sender
         self._image, self._keeps, self._bases = image, volume.keeps, layer.bases
         self._root_id, self._owner = enclosure.users.root_id, Owner(*layer.user)
         self._working, self._home = PurePosixPath("/", layer.working or ""), PurePosixPath("/", layer.home or "")
@@ -119,6 +119,11 @@ class VolumeMounts:
         lending.lend(self._top, self._bases, declared, root, self._image.find("/"))
         self._restore_leading_folders(root)
 
+    def cover(self, root: Path) -> None:
+        """If it has a sender, all later writes must take the enclosure's paths."""
+        if self._sender is not None:
+            creation.cover(self._enclosure, root, self._top, self._sender)
+
     def link(self, warn: Warn) -> dict[str, WatchedLink]:
         """Returns the links by their paths in the container."""
         if not self._links:
@@ -130,9 +135,11 @@ class VolumeMounts:
                 member.type, member.linkname = tarfile.SYMTYPE, str(WHOLE / place.relative_to(self._top))
                 tar.addfile(member)
         self._enclosure.podman("cp", "-", f"{creation.NAME}:/", given=archive.getvalue())
-        files = _files_of(self._enclosure, creation.NAME)
+        files, top = _files_of(self._enclosure, creation.NAME), self._enclosure.path(VOLUME)
         return {
-            str(target): WatchedLink(held(files.find(target.parent) / target.name), held(place), warn)
+            str(target): WatchedLink(
+                held(files.find(target.parent) / target.name), held(top / place.relative_to(self._top)), warn
+            )
             for target, place in self._links.items()
         }
 

@@ -52,11 +52,33 @@ def take(source: str, target: str, size: int) -> bool:
         os.rename(source, target)
     except FileNotFoundError, NotADirectoryError, PermissionError:
         return False
-    found = os.lstat(target)
-    if stat.S_ISREG(found.st_mode) and found.st_size == size and found.st_mode & stat.S_IRUSR:
-        return True
-    remove(target)
-    return False
+    return _keep_if_plain(target, size)
+
+
+def take_copy(source: str, target: str, size: int) -> bool:
+    """As `take`, but the file stays where it is."""
+    from shutil import copyfile
+
+    try:
+        descriptor = os.open(source, os.O_PATH | os.O_NOFOLLOW)
+    except FileNotFoundError, NotADirectoryError, PermissionError:
+        return False
+    try:
+        if is_taken := _is_plain(os.fstat(descriptor), size):
+            copyfile(f"/proc/self/fd/{descriptor}", target)
+    finally:
+        os.close(descriptor)
+    return is_taken and _keep_if_plain(target, size)  # the process may have written meanwhile
+
+
+def _keep_if_plain(path: str, size: int) -> bool:
+    if not (is_plain := _is_plain(os.lstat(path), size)):
+        remove(path)
+    return is_plain
+
+
+def _is_plain(found: os.stat_result, size: int) -> bool:
+    return stat.S_ISREG(found.st_mode) and found.st_size == size and bool(found.st_mode & stat.S_IRUSR)
 
 
 def entries(folder: str) -> Iterator[tuple[str, os.stat_result]]:

@@ -132,7 +132,7 @@ class ContainerFiles:
             self._cards or (),
             self.caches or (),
         )
-        return plan._replace(container=container, network=True, ports=(), volume="")
+        return plan._replace(container=container, network=True, ports=(), volume="", sender=None)
 
     async def remove(self) -> None:
         await self.commands.close()
@@ -208,6 +208,12 @@ class Sandbox:
     def has_volume(self) -> bool:
         """It may have got one since its start."""
         return self._other_bytes is not None
+
+    @property
+    def has_mount(self) -> bool:
+        """It sees `own` through a mount. Once it has begun to load, the node must change nothing
+        there, because the kernel would not notice."""
+        return self.container is None and self.volume is not None and self.volume.sender is not None
 
     def on_measured(self, other_bytes: int) -> None:
         """Its volume measures its layer, and has its own limit for the kept files. This is the size
@@ -429,7 +435,10 @@ class Sandboxes:
             )
             overrides |= {**gpu.variables, "XDG_RUNTIME_DIR": own}  # some builds of Mesa crash without that
         if volume is not None:
-            plan, inherited = plan._replace(volume=volume.files, file_bytes_max=2 * SIZE_MAX), (*inherited, volume.lock)
+            plan = plan._replace(
+                volume=volume.files, file_bytes_max=2 * SIZE_MAX, sender=volume.sender, directory=self.directory
+            )
+            inherited = (*inherited, *volume.descriptors)
         container, supervisor = None, None
         try:
             container = ContainerFiles(self.podman, caches, limits) if image else None

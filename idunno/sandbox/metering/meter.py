@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
 from idunno.models.hosted.file_kinds import DATA, FileKinds
+from idunno.sandbox import namespaces
 from idunno.sandbox.caches.opened import OpenCaches
-from idunno.sandbox.child import namespaces
 from idunno.sandbox.child.container_usage import Usage, UsageFile
 from idunno.sandbox.metering.counters import GONE, CounterReader
 from idunno.sandbox.metering.pace import ENTRY_BYTES, PAUSE_FACTOR, FilesPace, MemoryPace, Work

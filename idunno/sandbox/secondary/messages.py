@@ -1,14 +1,16 @@
-"""What a volume's sender hears and says, beside its stream. A message is a packet of JSON on a
-`SOCK_SEQPACKET` socket: a list of its name and arguments. Some carry a descriptor."""
+"""What a volume's sender hears and says, beside its stream. The format of a message, and those from
+a process's launcher or supervisor, are in fuse/handover.py."""
 
 from __future__ import annotations
 
-import json
-import socket
-from collections.abc import Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Final
 
-BYTES_MAX: Final = 64 * 1024
+from idunno.sandbox.fuse.handover import BYTES_MAX as BYTES_MAX
+from idunno.sandbox.fuse.handover import LENT as LENT
+from idunno.sandbox.fuse.handover import MOUNTED as MOUNTED
+from idunno.sandbox.fuse.handover import Offer as Offer
+from idunno.sandbox.fuse.handover import receive as receive
+from idunno.sandbox.fuse.handover import send as send
 
 # From the node.
 PAIR: Final = "pair"
@@ -45,29 +47,3 @@ SILENT: Final = "silent"
 """The holder was not heard for a lease, or the connection has ended. The folder is still whole."""
 HEARD: Final = "heard"
 """The silence has ended."""
-
-# From a process's launcher or supervisor.
-MOUNTED: Final = "mounted"
-"""With an Offer, and the descriptor of /dev/fuse. The sender serves the mount from then on."""
-LENT: Final = "lent"
-"""The kept files are in the layer, and the app's code is about to run. The sender echoes it."""
-
-
-class Offer(NamedTuple):
-    """What a mount shows. Paths in the mount are relative to its root."""
-
-    exports: Mapping[str, str]  # the backing folder for each path in the mount
-    mount_points: Sequence[str]  # empty, read-only folders, over which others get mounted
-    files: str  # where the volume's own folder is in the mount
-    layer: str  # where the root of the process's layer is
-
-
-def send(link: socket.socket, *message: object, descriptor: int | None = None) -> None:
-    """Raises OSError."""
-    socket.send_fds(link, [json.dumps(message).encode()], [] if descriptor is None else [descriptor])
-
-
-def receive(link: socket.socket) -> tuple[list[Any], int | None]:
-    """An empty message means that the other end is closed. Raises OSError and ValueError."""
-    data, descriptors, _, _ = socket.recv_fds(link, BYTES_MAX, 1, socket.MSG_CMSG_CLOEXEC)
-    return json.loads(data) if data else [], next(iter(descriptors), None)

@@ -61,7 +61,12 @@ class VolumeMount(NamedTuple):
     process: str = ""  # the name that its loan has for the process
     keeps: bool = False  # the process gets the kept files
     home: str = ""  # as in VolumeRecord
-    sender: int | None = None  # the socket for MOUNTED (secondary/messages.py); None: plain folders
+    sender: int | None = None  # the socket for MOUNTED (fuse/handover.py); None: plain folders
+
+    @property
+    def descriptors(self) -> list[int]:
+        """Those that its process inherits."""
+        return [self.lock] if self.sender is None else [self.lock, self.sender]
 
     @property
     def folder_name(self) -> str:

@@ -96,7 +96,8 @@ class SharedFiles:
 
     async def take_output(self, path: str, size: int) -> bool:
         """Move the output to `path`. Returns False if the process has left none of that size."""
-        return await self._on_disk(lambda: folders.take(self.output, path, size))
+        take = folders.take_copy if self._sandbox.has_mount else folders.take
+        return await self._on_disk(lambda: take(self.output, path, size))
 
     async def _on_disk[T](self, work: Callable[[], T]) -> T:
         """With a volume, the next process has the same paths."""

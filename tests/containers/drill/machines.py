@@ -40,6 +40,8 @@ mkdir /srv/etc /srv/work
 mount -t overlay -o lowerdir=/etc,upperdir=/srv/etc,workdir=/srv/work none /etc
 while [ $# -gt 0 ]; do mkdir -p "$1"; mount --bind "$2" "$1"; shift 2; done
 for folder in /tmp /var/tmp /dev/shm /run; do mount -t tmpfs none $folder; done
+mknod -m 666 /srv/fuse c 10 229  # as most systems have it
+mount --bind /srv/fuse /dev/fuse
 ip link set lo up
 echo booted
 cat

@@ -15,14 +15,19 @@ class Trial(msgspec.Struct, frozen=True):
     is_off: bool = False
     lacks: str = ""  # why it did not try, with the fix
     fault: str = ""  # why the container did not start, with the fix
+    why_no_mount: str | None = None  # of FUSE for a container that starts, with the fix; None: it was not tried
+
+    @property
+    def of_start(self) -> Trial:
+        return Trial(self.is_off, self.lacks, self.fault)
 
 
 def of_containers(trials: Mapping[str, Trial], fit: Mapping[str, Sequence[str]]) -> Iterator[Finding]:
     """`trials`: by node. `fit`: for each model with a container, the nodes that may hold it."""
     nodes_by_trial: dict[Trial, list[str]] = {}
     for node, trial in sorted(trials.items()):
-        nodes_by_trial.setdefault(trial, []).append(node)
-    failing = {node for node, trial in trials.items() if trial != Trial()}
+        nodes_by_trial.setdefault(trial.of_start, []).append(node)
+    failing = {node for node, trial in trials.items() if trial.of_start != Trial()}
     stranded = sorted(model for model, nodes in fit.items() if failing.issuperset(nodes))
     for trial, nodes in nodes_by_trial.items():
         share = f"{len(nodes)} of {len(trials)} nodes"

@@ -15,6 +15,7 @@ from idunno.base.disk import Space
 from idunno.base.text import some_of
 from idunno.coordinator.state_machine.schema.records import NodeRecord
 from idunno.features.doctor.api import Finding
+from idunno.features.doctor.core.mounts import of_mounts
 from idunno.features.doctor.core.versions import of_versions
 from idunno.membership.core.clocks import SKEW_TO_TELL_MS
 
@@ -66,6 +67,8 @@ class Facts(msgspec.Struct, kw_only=True):
     service: list[Finding] = []  # about its systemd unit
     is_noexec: bool = False  # the mount of its directory
     tree_kernel: TreeKernel | None = None  # None: a release without one
+    why_no_mount: str | None = None  # of FUSE in a sandbox, with the fix; None: it was not tried
+    has_volumes: bool = False  # of apps without a container
 
 
 class Clock(NamedTuple):
@@ -111,6 +114,7 @@ def of_machines(machines: Sequence[Facts], *, machine_version: int = 0) -> list[
             or _ok("certificates", "they match their keys and the cluster's CA, and keys are private")
         ),
         *(each(_sandbox) or (_ok("sandbox", f"a read in it works on {some_of(sandboxed)}") if sandboxed else ())),
+        *_mounts(machines),
         *_tree_kernels(machines),
     ]
 
@@ -172,6 +176,11 @@ def _sandbox(one: Facts) -> Iterator[Finding]:
     if one.sandbox_forbids_moves:
         text = "on its kernel, models and trainings cannot move files between folders, as saving a SavedModel does"
         yield Finding("sandbox", "warning", text, "if they need to, install Linux 5.19 or later", one.node)
+
+
+def _mounts(machines: Sequence[Facts]) -> Iterator[Finding]:
+    reasons = {one.node: one.why_no_mount for one in machines if one.why_no_mount is not None}
+    return of_mounts("a sandbox", reasons, [one.node for one in machines if one.has_volumes and len(machines) > 1])
 
 
 def _tree_kernels(machines: Sequence[Facts]) -> Iterator[Finding]:

@@ -24,7 +24,7 @@ def _amd64_without_threads(monkeypatch) -> None:
 def check_in(world: World, setting: str, trial: AsyncMock) -> ContainerCheck:
     introduction = Mock(is_current=asyncio.Event())
     introduction.is_current.set()
-    return ContainerCheck(Mock(machine=world.machine), introduction, setting, lambda: "", trial)
+    return ContainerCheck(Mock(machine=world.machine), introduction, setting, lambda: "", trial, lambda: "")
 
 
 @pytest.mark.parametrize(
