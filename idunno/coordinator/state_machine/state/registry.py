@@ -38,6 +38,7 @@ from idunno.coordinator.state_machine.schema.commands import (
     SetReference,
     SetRule,
 )
+from idunno.coordinator.state_machine.schema.deploy_history import History, with_deploy
 from idunno.coordinator.state_machine.schema.records import (
     NEVER_SERVED,
     UPSTREAM,
@@ -51,7 +52,6 @@ from idunno.coordinator.state_machine.schema.records import (
 )
 from idunno.coordinator.state_machine.schema.results import Done, ModelResult
 from idunno.coordinator.state_machine.schema.snapshot_rows import Row
-from idunno.coordinator.state_machine.state.deploy_history import History, with_deploy
 from idunno.coordinator.state_machine.state.namespace import Namespace
 from idunno.coordinator.state_machine.state.registry_checks import (
     BATCH_SIZE_MAX,

@@ -8,6 +8,7 @@ import msgspec
 
 from idunno.base.ids import NodeId
 from idunno.base.latency import Timing, TimingTotal
+from idunno.coordinator.state_machine.schema.deploy_history import History, with_rejection
 from idunno.coordinator.state_machine.schema.records import (
     NEVER_SERVED,
     ModelRecord,
@@ -16,7 +17,6 @@ from idunno.coordinator.state_machine.schema.records import (
     ports_of,
 )
 from idunno.coordinator.state_machine.schema.snapshot_rows import Row
-from idunno.coordinator.state_machine.state.deploy_history import History, with_rejection
 
 FAILURES_ALLOWED: Final = 3
 """A model fails after this many failed setups, because one or two workers may be faulty."""

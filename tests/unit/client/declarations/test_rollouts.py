@@ -7,8 +7,8 @@ import pytest
 from idunno.base.causes.cause import NO_CAUSE, Cause, Why
 from idunno.client.declarations.rollouts import Verdict, decide
 from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.deploy_history import REMEMBERED
 from idunno.coordinator.state_machine.schema.records import ModelFile
-from idunno.coordinator.state_machine.state.deploy_history import REMEMBERED
 from idunno.scheduler.api.calls import FROM_FILE
 from idunno.scheduler.handlers.applications import _history
 from tests.support.state_machine import N1, SYSTEM, World, block, machine_from, snapshot_of
