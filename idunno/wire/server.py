@@ -101,6 +101,8 @@ class Server:
         self._listening: list[asyncio.AbstractServer] = []
         self._shared_ports: list[SharedPort] = []
         self._unix_paths: list[str] = []
+        self.take_stream: Callable[[socket.socket], None] = lambda connection: None
+        """Borrows the connections of volumes' streams at a shared port. Set it before listening."""
 
     def register[Q: msgspec.Struct, A: msgspec.Struct](self, method: Method[Q, A], handler: Handler[Q, A]) -> None:
         assert method.name not in self._dispatch.handlers, f"two handlers for {method.name}"
@@ -130,7 +132,7 @@ class Server:
         inside a simulated network. `hand_over` gets the connections of gateways (shared_port.py).
         """
         # Every command imports this module, and only a node listens.
-        from idunno.wire.listening.shared_port import SharedPort
+        from idunno.wire.listening.shared_port import GATEWAY_MARK, STREAM_MARK, SharedPort
         from idunno.wire.listening.sockets import serve_tcp
 
         times: dict[str, Any] = {}
@@ -142,7 +144,8 @@ class Server:
                 listening = await serve_tcp(accept, host, port, ssl=ssl_context, backlog=_BACKLOG, **times)
             else:
                 serve = partial(asyncio.get_running_loop().connect_accepted_socket, accept, ssl=ssl_context, **times)
-                shared = SharedPort(serve, hand_over, self._limits.first_frame_s, self._limits.handshakes_max)
+                takers = {GATEWAY_MARK: hand_over, STREAM_MARK: self.take_stream}
+                shared = SharedPort(serve, takers, self._limits.first_frame_s, self._limits.handshakes_max)
                 self._shared_ports.append(shared)
                 listening = await serve_tcp(lambda: shared, host, port, backlog=_BACKLOG)
         except OSError as error:

@@ -1,7 +1,7 @@
 """A TLS port that also takes the connections of gateways (decision 17).
 
 A gateway sends GATEWAY_MARK before its own handshake. Its connection is then passed on as a socket,
-so none of its traffic goes through this process.
+so none of its traffic goes through this process. The stream of a volume begins with STREAM_MARK.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import asyncio
 import logging
 import resource
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, cast
 
 from idunno.base.os_errors import reason
@@ -21,24 +21,25 @@ log = logging.getLogger("idunno.wire")
 
 GATEWAY_MARK: Final = b"\x01"
 """No TLS handshake or HTTP request begins with it."""
+STREAM_MARK: Final = b"\x02"
 
 
 class SharedPort(asyncio.Protocol):
     """The protocol of all new connections at the port, which sorts them by their first byte.
 
-    `serve` gets a socket that nothing has been read from, and owns it. `hand_over` borrows that of
-    a gateway. A connection that is silent for `timeout_s` is closed. Beyond `pending_max`
-    connections that are silent or in their handshake, each new one displaces another.
+    `serve` gets a socket that nothing has been read from, and owns it. One of `takers` borrows a
+    socket that begins with its mark. A connection that is silent for `timeout_s` is closed. Beyond
+    `pending_max` connections that are silent or in their handshake, each new one displaces another.
     """
 
     def __init__(
         self,
         serve: Callable[[socket.socket], Awaitable[object]],
-        hand_over: Callable[[socket.socket], None],
+        takers: Mapping[bytes, Callable[[socket.socket], None]],
         timeout_s: float,
         pending_max: int,
     ) -> None:
-        self._serve, self._hand_over, self._timeout_s = serve, hand_over, timeout_s
+        self._serve, self._takers, self._timeout_s = serve, takers, timeout_s
         self._silent: dict[socket.socket, asyncio.TimerHandle] = {}
         self._handshakes = Tasks()
         self._pending: dict[socket.socket, str] = {}  # with their addresses, oldest first
@@ -82,9 +83,9 @@ class SharedPort(asyncio.Protocol):
         self._stop_waiting(connection)
         try:
             first = connection.recv(1, socket.MSG_PEEK)
-            if first == GATEWAY_MARK:
+            if first in self._takers:
                 connection.recv(1)
-                self._hand_over(connection)
+                self._takers[first](connection)
             elif first:
                 self._handshakes.begin(self._shake_hands(connection), "handshake")
                 return
