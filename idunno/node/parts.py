@@ -383,6 +383,8 @@ class Parts:
         )
         replacements = VolumeReplacements(self.context, self.volume_moves, self.agent.host, unconfined)
         VolumeService(self.context, self.volume_moves, replacements)
+        if self.user_code.volumes is not None:
+            self.user_code.volumes.agent = self.agent
         self.conflicts: VolumeConflicts = VolumeConflicts(self.context, self.user_code.volumes)
         ModelSetups(self.context, self.proofs)
         self.requests: DurableRequests | None = None

@@ -168,6 +168,7 @@ DELETE_VOLUME: Final = Method("volume.delete", Delete, Empty, Role.USER, known_b
 
 class Usage(msgspec.Struct, frozen=True):
     size: int  # bytes, as last measured
+    filled: tuple[int, int] = (0, 0)  # the files and folders that a new secondary has, and all
 
 
 HOLDER_COPY: Final = Method("volume.holder-copy", ByModel, Empty, Role.NODE, provisional=True)

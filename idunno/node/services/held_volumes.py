@@ -1,17 +1,19 @@
-"""Connects the hosts of models, and the holder's RPCs, to the volumes on this node."""
+"""Connects the hosts of models, and holders' RPCs, to the volumes and secondaries on this node."""
 
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from idunno.base.errors import ModelFailed
+from idunno.base.errors import Conflict, ModelFailed
 from idunno.base.ids import Index
 from idunno.base.os_errors import exists
-from idunno.coordinator.state_machine.schema.effects import Effect, ModelChanged
+from idunno.coordinator.state_machine.schema.effects import Effect, ModelChanged, RosterChanged
 from idunno.features.volumes.api import HOLDER_COPY, HOLDER_LAYOUT, HOLDER_USAGE, PATH_BASE, Layout, PathBase, Usage
 from idunno.node.system.context import NodeContext
 from idunno.sandbox.volumes.layout import FIXED_PATHS, VOLUMES
@@ -23,8 +25,11 @@ from idunno.worker.core.process_spec import ProcessSpec
 from idunno.worker.discarded.sets import DiscardedSets
 from idunno.worker.hosting.volume_access import EndProcess, Spawn, VolumeAccess, VolumeBusy
 from idunno.worker.processes.runner import Runner
+from idunno.worker.secondaries import api as secondary_api
 
 if TYPE_CHECKING:
+    from idunno.worker.agent import Agent
+    from idunno.worker.secondaries.secondaries import Secondaries
     from idunno.worker.volumes.held import HeldVolume
     from idunno.worker.volumes.holder import Holder
     from idunno.worker.volumes.holding import Holding
@@ -40,9 +45,16 @@ class HeldVolumes(VolumeAccess):
     def __init__(self, node: NodeContext, directory: str, discarded: DiscardedSets) -> None:
         self._node, self._folder, self._discarded = node, Path(directory, VOLUMES), discarded
         self._holder: Holder | None = None
+        self._secondaries: Secondaries | None = None
+        self.agent: Agent | None = None
+        """Set it before `open`."""
         self._ends: dict[Key, EndProcess] = {}  # also of processes without a volume, which may get one
         self._is_running = False
-        node.applier.subscribe(self._follow, ModelChanged)
+        node.applier.subscribe(self._follow, ModelChanged, RosterChanged)
+        discarded.before_baseline = self._on_loaded
+        node.server.take_stream = self._take_stream
+        node.server.register(secondary_api.PAIR, self._pair)
+        node.server.register(secondary_api.ECHO, _echo)
         node.server.register(HOLDER_COPY, self._copy)
         node.server.register(HOLDER_LAYOUT, self._layout)
         node.server.register(HOLDER_USAGE, self._usage)
@@ -50,12 +62,14 @@ class HeldVolumes(VolumeAccess):
 
     def open(self) -> None:
         self._is_running = True
-        self._begin_if_needed(has_folders=exists(self._folder))
+        self._begin_if_needed(is_needed=exists(self._folder))
 
     async def close(self) -> None:
         self._is_running = False
         if self._holder is not None:
             await self._holder.close()
+        if self._secondaries is not None:
+            await self._secondaries.close()
 
     def is_needed(self, key: Key) -> bool:
         if not self._node.machine.has_volume(key[0]):
@@ -131,21 +145,47 @@ class HeldVolumes(VolumeAccess):
         volume = self._find(model)
         return self._node.machine.holder_of(model) == self._node.id and (volume is None or volume.is_being_opened)
 
-    def _begin_if_needed(self, *, has_folders: bool = False) -> None:
-        node = self._node
-        if self._holder is None and self._is_running and (has_folders or node.machine.volumes.held_by(node.id)):
-            from idunno.worker.volumes.holder import Holder  # it would slow the start of every node
-            from idunno.worker.volumes.holding import HolderNode
+    def _begin_if_needed(self, *, is_needed: bool = False) -> None:
+        volumes, me = self._node.machine.volumes, self._node.id
+        if self._holder is None and self._is_running and (is_needed or volumes.held_by(me) or volumes.mirrored_by(me)):
+            self._begin()
 
-            holder = HolderNode(
-                node.id, node.cluster, node.files, self._folder, node.now_ms, self._discarded, self._ends
-            )
-            self._holder = Holder(holder)
+    def _begin(self) -> None:
+        from idunno.worker.secondaries.pairing import Pairings  # they would slow the start of every node
+        from idunno.worker.secondaries.secondaries import Secondaries
+        from idunno.worker.secondaries.surroundings import Surroundings
+        from idunno.worker.volumes.holder import Holder
+        from idunno.worker.volumes.holding import HolderNode
+
+        assert self.agent is not None
+        node, folder = self._node, self._folder
+        surroundings = Surroundings(node.peers, str(folder.parent), lambda: node.driver.leader)
+        protect = partial(Pairings, surroundings)
+        me = HolderNode(node.id, node.cluster, node.files, folder, node.now_ms, self._discarded, self._ends, protect)
+        self._holder = Holder(me)
+        self._secondaries = Secondaries(me, surroundings, self.agent.code, self.agent.context.cache)
 
     def _follow(self, index: Index, effect: Effect) -> None:
         self._begin_if_needed()
-        if self._holder is not None and isinstance(effect, ModelChanged):
-            self._holder.on_change(effect.model)
+        if self._holder is None or self._secondaries is None:
+            return
+        self._secondaries.on_change()
+        for model in [effect.model] if isinstance(effect, ModelChanged) else self._holder.held:
+            self._holder.on_change(model)
+
+    async def _on_loaded(self, model: str) -> None:
+        if (volume := self._find(model)) is not None:
+            await volume.writer.protection.on_loaded()
+
+    def _take_stream(self, connection: socket.socket) -> None:
+        if self._secondaries is not None:
+            self._secondaries.entrance.enter(connection)
+
+    async def _pair(self, call: Call[secondary_api.AskToPair]) -> secondary_api.Invitation:
+        self._begin_if_needed(is_needed=True)
+        if self._secondaries is None or not self._is_running:
+            raise Conflict("it is starting or stopping")
+        return await self._secondaries.accept(call.peer.node, call.request)
 
     async def _copy(self, call: Call[ByModel]) -> Empty:
         await (await self._after_opening(call.request.model)).copy_now()
@@ -161,4 +201,9 @@ class HeldVolumes(VolumeAccess):
         return PathBase(str(self._folder), has_epoch=not await volume.holding.folder.has_mark(FIXED_PATHS))
 
     async def _usage(self, call: Call[ByModel]) -> Usage:
-        return Usage(await self._get(call.request.model).size())
+        volume = self._get(call.request.model)
+        return Usage(await volume.size(), volume.writer.protection.progress)
+
+
+async def _echo(call: Call[Empty]) -> Empty:
+    return Empty()

@@ -97,6 +97,8 @@ class _Writes(Writes):
         process, volume = self._process, self._sandbox.volume
         if not self._runner.alive:  # it has served nothing, and its folder may be gone
             return False
+        if volume is not None and self._sets.before_baseline is not None:
+            await self._sets.before_baseline(process.record.model)
         has_written = await process.folder.after_load(None if volume is None else Path(volume.files).parent)
         has_several = self._is_model_py and loaded.signature is not None and loaded.signature.processes > 1
         is_stateless = process.record.is_stateless or has_several

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -52,6 +52,8 @@ class DiscardedSets:
         self.processes: dict[str, AppProcess] = {}  # until their sets are inspected
         self.records = self._shelf.records
         self.keeper = Keeper(node, cluster, self.processes, self._shelf, wall_ms)
+        self.before_baseline: Callable[[str], Awaitable[None]] | None = None
+        """Gets the name of a model whose process has loaded with its volume."""
         self._sweeper = Sweeper(self._shelf, self.processes, limits, cluster, wall_ms)
         self._changed, self._inspecting = asyncio.Event(), asyncio.Semaphore(INSPECTIONS_AT_ONCE)
         self._tasks, self._is_closed = Tasks(), False
@@ -164,11 +166,20 @@ class DiscardedSets:
     async def taking(self, name: str) -> AsyncIterator[SetRecord | None]:
         """The context in which a volume ends its loan to a process that has exited. The rest of the
         set is inspected afterwards. Raises NotReady."""
+        await self._until_put_away(name)
+        yield self.records.get(name)
+        self._release(name)
+
+    async def remove_lent(self, name: str) -> None:
+        """Another node has taken its volume over, with these files. Raises NotReady, DiskFailed."""
+        await self._until_put_away(name)
+        if name in self.records:
+            await self._shelf.remove(name)
+
+    async def _until_put_away(self, name: str) -> None:
         process = self.processes.get(name)
         if process is not None and not await is_set_within(process.is_inspected, TAKEOVER_S):
             raise NotReady("the files of the app's last process are not put away yet: see the node's log")
-        yield self.records.get(name)
-        self._release(name)
 
     def _release(self, name: str) -> None:
         if name not in self.processes and (record := self.records.pop(name, None)) is not None:

@@ -23,6 +23,7 @@ class Candidate(NamedTuple):
     is_paused: bool = False
     volumes: int = 0  # that it holds, or is the secondary of
     round_trip_s: float = 0.0  # the least of several; 0: not known yet
+    is_leader: bool = False  # its loss would delay writes by an election too
 
 
 class Choice(NamedTuple):
@@ -68,6 +69,14 @@ class Chooser:
         failure = min((self._failures[one.node] for one in near), key=lambda failure: failure.ends_s)
         return Choice(None, failure.why, is_obstructed=failure.pause_s > BACK_OFF_S)
 
-    def _rank(self, one: Candidate, target: NodeId | None) -> tuple[bool, float, bool, bool, int, str]:
+    def _rank(self, one: Candidate, target: NodeId | None) -> tuple[bool, float, bool, bool, bool, int, str]:
         pause_s = self._failures[one.node].pause_s if one.node in self._failures else 0.0
-        return one.node != target, pause_s, one.is_paused, not one.is_in_other_zone, one.volumes, one.name
+        return (
+            one.node != target,
+            pause_s,
+            one.is_paused,
+            not one.is_in_other_zone,
+            one.is_leader,
+            one.volumes,
+            one.name,
+        )

@@ -98,6 +98,7 @@ class Copies:
         async with self._last_copy(precedes_restore=True) as copy:
             await self._record(copy)
             self._copied = ""
+            await self._writer.protection.suspend("its files are being replaced")
             yield
 
     async def unpack(self, copy: VolumeCopy, helper: Helper) -> None:

@@ -91,7 +91,7 @@ class VolumeFolder:
         else:
             async with helper_for(self._incomplete) as helper:
                 await fill(helper)
-        await on_disk(self._complete)
+        await on_disk(lambda: self.replace_with(self._incomplete))
 
     @asynccontextmanager
     async def locked(self) -> AsyncIterator[int]:
@@ -139,11 +139,12 @@ class VolumeFolder:
         if in_container:
             (self._incomplete / SUBORDINATE).touch()
 
-    def _complete(self) -> None:
+    def replace_with(self, complete: Path) -> None:
+        """Give that folder its name. Raises OSError."""
         if exists(self.path):  # a restored cluster repeats epochs
             kept = self.path.rename(f"{self.path}.kept-{os.urandom(4).hex()}")
             log.warning("folder of a volume renamed and kept", extra={"path": str(kept)})
-        trees.sync(self._incomplete)
-        self._incomplete.rename(self.path)
-        for folder in self.path.parents[:2]:
+        trees.sync(complete)
+        complete.rename(self.path)
+        for folder in {complete.parent, *self.path.parents[:2]}:
             trees.sync(folder)

@@ -180,10 +180,12 @@ class HeldVolume:
                 cluster, partial(self._copies.unpack, copy) if copy else None, in_container=in_container
             )
             await holding.propose(OpenVolume(*holding.epoch))
+        await self.writer.protection.open()
         await self._replacements.recover()
         if not await folder.exists():
             self.is_missing, self._is_open = True, False
             self.writer.kill_for(MISSING)
+            await self.writer.protection.on_missing()
             return
         if self.is_missing or holding.record.is_missing:  # rule 2; this node's log may lag
             self.writer.kill_for(MISSING)

@@ -2,7 +2,8 @@
 
 Rule 1: Both follow only from a read that a quorum has confirmed.
 Rule 2: A folder stays if it may have writes that no other place has: after `volume restore`, and if
-        the cluster itself was restored, since its log may then be older than the folder.
+        the cluster itself was restored, since its log may then be older than the folder. After a
+        promotion, it stays until the new holder's files are in a second place.
 """
 
 from __future__ import annotations
@@ -49,8 +50,9 @@ class Holder:
     def on_change(self, model: str) -> None:
         if (volume := self.held.get(model)) is not None:
             volume.changed.set()
+            volume.writer.protection.on_change()
             if not volume.holding.is_current:
-                volume.writer.kill_for("its volume was deleted or replaced")
+                volume.writer.kill_for("its volume was deleted, or another node holds it now")
         self._must_read.set()
         self._must_sweep.set()
 
@@ -111,6 +113,12 @@ class Holder:
         if self._machine.volumes.was_deleted(epoch.id) or (is_released and _has_arrived(epoch, record)):
             await folder.remove()
             log.info("folder of a volume removed", extra={"path": str(folder.path)})
+        elif is_ours and record is not None and record.id == epoch.id and epoch.epoch in record.promoted_epochs:
+            if _is_safe_elsewhere(record):
+                async with folder.locked():
+                    await Loans(folder, self._node.sets).give_up_set()
+                await folder.remove()
+                log.info("folder of a volume removed after a promotion", extra={"path": str(folder.path)})
         elif not is_released and epoch not in self._kept:
             async with folder.locked():
                 await Loans(folder, self._node.sets).end()
@@ -128,6 +136,12 @@ def _logged() -> Iterator[None]:
         yield
     except IdunnoError as error:
         log.warning("folder of a volume not removed", extra={"error": str(error)})
+
+
+def _is_safe_elsewhere(record: VolumeRecord) -> bool:
+    """Whether a secondary or a copy has the files of a holder that was promoted."""
+    has_copy = any(copy.at_ms >= record.unpaired_ms for copy in record.copies)
+    return not record.is_missing and (record.secondary is not None or has_copy)
 
 
 def _has_arrived(folder: Epoch, record: VolumeRecord | None) -> bool:

@@ -18,6 +18,7 @@ from idunno.worker.core.model_memory import Key
 from idunno.worker.discarded.sets import DiscardedSets
 from idunno.worker.hosting.volume_access import EndProcess
 from idunno.worker.volumes.folders import Epoch, VolumeFolder
+from idunno.worker.volumes.protection import Protected, Protection
 
 PROPOSE_S: Final = 30.0
 
@@ -33,6 +34,12 @@ class HolderNode:
     now_ms: Callable[[], int]  # state machine time
     sets: DiscardedSets
     ends: Mapping[Key, EndProcess]  # how each version ends its process
+    protect: Callable[[Holding, Protected], Protection] = lambda holding, volume: Protection()
+
+    async def propose(self, command: VolumeCommand) -> None:
+        """Returns when this node has applied it. Raises IdunnoError."""
+        await self.cluster.propose(command, actor=Actor(self.id, Role.NODE), timeout_s=PROPOSE_S)
+        await self.cluster.read(PROPOSE_S)
 
 
 def lease_clock_s() -> float:
@@ -77,6 +84,4 @@ class Holding:
         return not self.machine.configs.of(self.model).ephemeral
 
     async def propose(self, command: VolumeCommand) -> None:
-        """Returns when this node has applied it. Raises IdunnoError."""
-        await self.node.cluster.propose(command, actor=Actor(self.node.id, Role.NODE), timeout_s=PROPOSE_S)
-        await self.node.cluster.read(PROPOSE_S)
+        await self.node.propose(command)

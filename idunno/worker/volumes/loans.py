@@ -36,10 +36,14 @@ class Loans:
             await helper.call("begin_loan", name, paths, keeps)
         return name
 
+    def has_unclaimed(self, name: str, paths: Sequence[str]) -> bool:
+        """Whether `take_over` has something to do, now or after the present loan."""
+        return self._unclaimed(name, paths) is not None
+
     async def take_over(self, name: str, paths: Sequence[str], *, keeps: bool) -> AppProcess | None:
         """Claim the files of this process or set, unless that is done, or must wait for the end of
         another loan. Returns the process if it runs, and has started without the volume."""
-        if self._unclaimed(name, paths) is None:
+        if not self.has_unclaimed(name, paths):
             return None
         async with self._one_at_a_time:
             loan = await on_disk(lambda: Loan.of(self._folder.path))
@@ -63,6 +67,11 @@ class Loans:
             if not is_whole:
                 await on_disk(self._give_up)
                 raise DiskFailed("the folder of the app's last process is gone, with its kept files")
+
+    async def give_up_set(self) -> None:
+        """Remove the set with the lent files of an obsolete volume. Call it as `end`."""
+        if (loan := await on_disk(lambda: Loan.of(self._folder.path))) is not None:
+            await self._sets.remove_lent(loan.process)
 
     def _unclaimed(self, name: str, paths: Sequence[str]) -> SetRecord | None:
         record = self._sets.record_of(name)

@@ -7,16 +7,6 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import NamedTuple
 
-from idunno.base.ids import NodeId
-
-
-class Fill(NamedTuple):
-    """How far a new secondary is filled, in files and folders."""
-
-    node: NodeId
-    sent: int = 0
-    total: int = 0
-
 
 class Mounting(NamedTuple):
     """What a process needs for its mount. The defaults give it plain folders."""
@@ -29,6 +19,7 @@ class Protected(NamedTuple):
     """What its protection needs of a held volume."""
 
     size: Callable[[], int]  # as last measured
+    is_running: Callable[[], bool]  # whether it has a process
     kill: Callable[[str], None]  # ends its process, with a reason
     on_change: Callable[[], None]  # `needs_rest` may have changed
 
@@ -36,7 +27,10 @@ class Protected(NamedTuple):
 class Protection:
     """The default: a volume never has a secondary. All coroutines raise IdunnoError."""
 
-    fill: Fill | None = None
+    @property
+    def progress(self) -> tuple[int, int]:
+        """The files and folders that a new secondary has so far, and all."""
+        return 0, 0
 
     async def open(self) -> None:
         """Call it before anything uses the folder, which may still be that of a secondary."""
@@ -48,7 +42,7 @@ class Protection:
     async def rest(self) -> None:
         """No process runs, and all files are in the folder. Call it with the folder's lock."""
 
-    def starting(self, *, in_container: bool, has_network: bool) -> AbstractAsyncContextManager[Mounting]:
+    def starting(self, *, has_network: bool) -> AbstractAsyncContextManager[Mounting]:
         """The context in which a process gets its loan, and starts. It follows `rest`."""
         return nullcontext(Mounting())
 
@@ -57,6 +51,9 @@ class Protection:
 
     async def suspend(self, why: str) -> None:
         """Files are about to change unseen. No secondary exists from now until the next `rest`."""
+
+    async def on_missing(self) -> None:
+        """The folder is gone, and its process is killed. A secondary takes over."""
 
     def on_change(self) -> None:
         """The record or the roster may have changed."""

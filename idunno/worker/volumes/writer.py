@@ -16,7 +16,7 @@ from idunno.base.errors import DiskFailed, NotReady
 from idunno.base.tasks import Tasks, abandon, end, in_thread, is_set_within, until_beat_s
 from idunno.models.hosted.volumes import BUSY, CLEAN, KILLED, LEASE_S
 from idunno.sandbox.kept.measuring import GROWTH_BYTES, REPORT_S
-from idunno.sandbox.volumes.layout import VolumeMount
+from idunno.sandbox.volumes.layout import SUBORDINATE, VolumeMount
 from idunno.sandbox.volumes.pausing import Writers
 from idunno.worker.core.process_spec import ProcessSpec
 from idunno.worker.core.volume_quota import VolumeQuota
@@ -28,6 +28,7 @@ from idunno.worker.storage.stored_files import on_disk
 from idunno.worker.volumes.holding import Holding
 from idunno.worker.volumes.kills import Kills
 from idunno.worker.volumes.loans import Loans
+from idunno.worker.volumes.protection import Protected
 
 log = logging.getLogger("idunno.worker")
 
@@ -50,6 +51,9 @@ class Writer:
         self._cost_s, self._measured_starts = 0.0, 0  # its CPU time, and `starts` then
         self._rest_s = math.inf, -math.inf  # since and until when no file has changed, by the monotonic clock
         self.quota = VolumeQuota(holding.model)
+        self.protection = holding.node.protect(
+            holding, Protected(lambda: self.quota.size, lambda: self.running is not None, self.kill_for, on_exit)
+        )
         self.kills = Kills(holding.folder)
         self.version = 0  # of the last process
         self.starts = 0
@@ -85,10 +89,15 @@ class Writer:
             await self._note_end()
             await self._take_back()
             await self.kills.on_start()
+            if await folder.has_mark(SUBORDINATE) != bool(spec.image):
+                await self.protection.suspend("its files get other owners")
             await folder.prepare_start(in_container=bool(spec.image))
-            name = await self._loans.begin(self._holding.model, version, paths, keeps=keeps)
-            mount = VolumeMount(str(folder.files), paths, lock, name, keeps, self._holding.record.home)
-            runner = await spawn(dataclasses.replace(spec, volume=mount))
+            await self.protection.rest()
+            has_network = spec.network is not None or bool(spec.settings.ports)
+            async with self.protection.starting(has_network=has_network) as (sender, open_gate):
+                name = await self._loans.begin(self._holding.model, version, paths, keeps=keeps)
+                mount = VolumeMount(str(folder.files), paths, lock, name, keeps, self._holding.record.home, sender)
+                runner = await spawn(dataclasses.replace(spec, volume=mount, open_gate=open_gate))
         delay_s = POSTPONED_S if self._may_postpone_size() else 0.0
         self._begin_guard(runner, version, measured, delay_s, in_container=bool(spec.image))
         try:
@@ -115,6 +124,8 @@ class Writer:
         Raises IdunnoError."""
         holding = self._holding
         paths = holding.machine.configs.of(holding.model).volumes
+        if self._loans.has_unclaimed(holding.record.takeover, paths):
+            await self.protection.suspend("it takes over the files of a process")
         process = await self._loans.take_over(holding.record.takeover, paths, keeps=holding.keeps)
         if process is not None and process.runner is not None:
             record = process.record
@@ -125,9 +136,13 @@ class Writer:
     async def take_back(self) -> None:
         """End the loan of a process that has exited, unless whoever has the turn does. Raises
         IdunnoError."""
-        if await self._loans.is_open() and self.running is None and not self._turn.locked():
+        if self._is_idle() and (await self._loans.is_open() or await self.protection.needs_rest()) and self._is_idle():
             async with self._turn, self._holding.folder.locked():
                 await self._take_back()
+                await self.protection.rest()
+
+    def _is_idle(self) -> bool:
+        return self.running is None and not self._turn.locked()
 
     async def _take_back(self) -> None:
         """The second round is for a takeover that has waited for the last loan."""
@@ -177,6 +192,7 @@ class Writer:
         if self.starts and self.running is None:
             with suppress(DiskFailed):  # the end then counts as a kill
                 await self._note_end()
+        await self.protection.close()
 
     async def _note_end(self) -> None:
         await self.kills.on_end(is_clean=self._runner is not None and self._runner.has_ended_cleanly)
@@ -186,6 +202,7 @@ class Writer:
         async with self._holding.folder.locked():
             await self._note_end()
             await self._take_back()
+            await self.protection.rest()
             yield KILLED if await self.kills.begin_copy() else CLEAN
 
     @asynccontextmanager
