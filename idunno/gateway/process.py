@@ -261,7 +261,8 @@ class Process:
 
     @property
     def _has_work(self) -> bool:
-        return bool(self._rpcs.open) or self.dispatcher.is_busy or self.dispatcher.inbound.is_sending()
+        inbound = self.dispatcher.inbound
+        return bool(self._rpcs.open) or self.dispatcher.is_busy or inbound.is_sending() or inbound.may_get_batches()
 
     @property
     def _is_app_busy(self) -> bool:

@@ -15,8 +15,8 @@ from collections.abc import Callable
 from typing import Final, Protocol, TypeAlias, cast
 
 from idunno.base.sockets.delivery import Delivery, reset_on_close
+from idunno.base.sockets.websockets import Framing
 from idunno.ipc.inference import TunnelFrame
-from idunno.ipc.websockets import Framing
 
 PIECE_BYTES: Final = 64 * 1024
 """The limit on the data of a frame. It fits into a packet."""

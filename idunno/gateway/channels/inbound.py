@@ -33,6 +33,9 @@ UNAUTHENTICATED_MAX: Final = 256
 """The limit on connections without a ticket. All nodes of the largest cluster may come at once."""
 SILENT_S: Final = 15.0
 """A peer pings while it has tunnels. After one or two such intervals without a ping, they end."""
+CONFIRM_S: Final = 1.0
+"""How long a draining gateway waits for a peer that may still send batches. Those that it missed
+could not be repeated."""
 
 type FindTunnels = Callable[[int], Tunnels | None]
 """Those of the local channel with this number."""
@@ -45,6 +48,7 @@ class _InboundPeer:
         self.node, self.expiry, self.ticket = node, expiry, secrets.token_bytes(32)
         self.connections: dict[bool, LinkConnection] = {}  # True: the one for large messages
         self.link: Link | None = None
+        self.confirmed: set[LinkConnection] = set()  # those that bring no more new requests
         self._submit, self._now = submit, asyncio.get_running_loop().time
         self._find, self._tunnels = find, Tunnels(self._send_frame)
         self._has_pinged = False
@@ -55,6 +59,8 @@ class _InboundPeer:
             self.close()
         elif isinstance(message, Predict):
             accept_batch(message, bytes(data), self._now(), self, self.link.send, self._submit)
+        elif isinstance(message, Ping) and message.confirms:
+            self.confirmed.add(connection)
         elif isinstance(message, Ping):
             self._has_pinged = True
             connection.send(message)
@@ -110,7 +116,7 @@ class InboundPeers:
         self._tasks = Tasks()
         self._handshakes = 0
         self._listen_lock = asyncio.Lock()
-        self._is_draining = False
+        self._drains_since: float | None = None
 
     async def invite(self, node: str, *, at_node_port: bool = False) -> Invitation:
         """The response to an Invite. It has only an error if this gateway cannot listen."""
@@ -139,15 +145,21 @@ class InboundPeers:
 
     def announce(self, processes: ProcessList) -> None:
         """Send all peers the current list of this node's processes."""
-        self._processes = ProcessList([]) if self._is_draining else processes
+        self._processes = processes if self._drains_since is None else ProcessList([], is_last=True)
         for peer in self._peers.values():
             if peer.link is not None:
                 peer.link.send(self._processes)
 
     def drain(self) -> None:
         """This gateway ends soon: peers should stop using it."""
-        self._is_draining = True
+        self._drains_since = asyncio.get_running_loop().time()
         self.announce(ProcessList([]))
+
+    def may_get_batches(self) -> bool:
+        """Whether a peer may not know yet of the drain."""
+        if self._drains_since is None or asyncio.get_running_loop().time() > self._drains_since + CONFIRM_S:
+            return False
+        return any(peer.link is not None and len(peer.confirmed) < 2 for peer in self._peers.values())
 
     def is_sending(self) -> bool:
         """Whether `close` would cut off a response."""

@@ -47,10 +47,14 @@ class ProcessList(msgspec.Struct, frozen=True, tag="holds"):
     processes: list[tuple[str, int, int, int]]
     """Model, version, how many processes it has, and in how many a batch is stuck."""
     weighs_offers: bool = False  # a gateway of 0.8.0 needs it to be true
+    is_last: bool = False
+    """Its gateway drains. The peer confirms that on both connections, behind its last batches."""
 
 
 class Ping(msgspec.Struct, frozen=True, tag="ping"):
     """The accepting peer echoes it."""
+
+    confirms: bool = False  # the last ProcessList
 
 
 type Message = Ticket | ProcessList | Ping | Predict | Predicted | TunnelFrame

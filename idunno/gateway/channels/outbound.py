@@ -5,7 +5,7 @@
 # Rule 2: a gateway with batches in flight that is silent for SILENT_S is disconnected. Its batches
 #         are retried, which is safe because models change nothing. For those that may have effects,
 #         the link stays open for up to PATIENCE_S, but takes no others. With tunnels it also
-#         stays open that long, and serves again if the gateway responds.
+#         stays open that long, and serves again if the gateway responds. A promotion ends the wait.
 # Rule 3: the ticket is presented only to the certificate that the invitation names.
 from __future__ import annotations
 
@@ -91,6 +91,9 @@ class OutboundPeer:
         elif isinstance(message, ProcessList):
             self.is_connected, self._announcement = True, message
             self._update_processes(message)
+            if message.is_last:
+                for each in (self._small, self._large):
+                    each.send(Ping(confirms=True))
         elif isinstance(message, TunnelFrame):
             self.tunnels.deliver(message, bytes(data))
         elif not self.is_connected and self.tunnels.receivers:
@@ -126,7 +129,7 @@ class OutboundPeer:
             return
         self._missed_pings += 1
         if self._missed_pings >= PINGS_MAX or not self.is_connected:
-            kept = {number: one for number, one in self._in_flight.items() if one.is_unrepeatable}
+            kept = {number: one for number, one in self._in_flight.items() if one.is_awaited}
             if not (kept or self.tunnels.receivers) or self._missed_pings >= PINGS_MAX * PATIENCE_S / SILENT_S:
                 log.warning("gateway of another node is silent: link closed", extra={"node": self.node})
                 self.close()

@@ -53,6 +53,11 @@ class RemoteChannel(Channel):
             return self._owner.has_volume(first.model)
         return first.is_unrepeatable
 
+    @property
+    def is_awaited(self) -> bool:
+        """Whether it waits for a silent node. One that has lost the volume will not respond."""
+        return self.is_unrepeatable and self._owner.volume_holder(self.key[0]) in ("", self.choice.replica.node)
+
     def is_overdue(self, peak: PeakLatency, now: float, allowed_s: float) -> bool:
         if not self.choice.is_relayed:
             return super().is_overdue(peak, now, allowed_s)

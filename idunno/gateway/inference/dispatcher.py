@@ -287,6 +287,9 @@ class Dispatcher:
     def has_volume(self, model: str) -> bool:
         return model in self.routes and self.routes[model].has_volume
 
+    def volume_holder(self, model: str) -> str:
+        return self.routes[model].volume_holder if model in self.routes else ""
+
     def on_idle(self, channel: Channel) -> None:
         pool = self._pool(channel.key)
         if not isinstance(channel, LocalChannel):

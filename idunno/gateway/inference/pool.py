@@ -77,7 +77,11 @@ class ReplicaPool:
         self._slots = signature.concurrency if signature and (signature.kind == "gguf" or self.is_engine) else 0
         self.is_stepwise = route is not None and route.is_stepwise
         self.may_sleep = route is not None and route.wake_s > 0 and bool(route.holders)
-        self.replicas.update(() if route is None else route.holders, self._outbound.announced(self.key))
+        holders, announced = () if route is None else route.holders, self._outbound.announced(self.key)
+        if route is not None and route.volume_holder:  # an idle link to an old holder still shows its process
+            holders = (route.volume_holder,)
+            announced = {node: announced[node] for node in holders if node in announced}
+        self.replicas.update(holders, announced)
 
     @property
     def is_asleep(self) -> bool:

@@ -7,7 +7,9 @@ Rule 2: a batch is never relayed twice.
 
 from __future__ import annotations
 
+import asyncio
 import logging
+import math
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
@@ -15,12 +17,14 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from idunno.base.errors import Exhausted, IdunnoError, InternalError, NotReady, TooLarge, Unavailable, Unconfirmed
+from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
 from idunno.gateway.control.messages import Predict, Predicted
 from idunno.gateway.inference.core.request import BYTES_MAX
 from idunno.ipc.inference import decode_request
+from idunno.membership.service import PROBE, PROBE_S
 from idunno.node.system.context import NodeContext
-from idunno.wire.calls import BODY_BYTES_MAX, Call, Item, Lane, Method, Role, left_s, send_all
+from idunno.wire.calls import BODY_BYTES_MAX, Call, Empty, Item, Lane, Method, Role, left_s, send_all
 
 if TYPE_CHECKING:
     from idunno.node.gateway.supervisor import GatewaySupervisor
@@ -31,6 +35,8 @@ RELAY_BATCH: Final = Method("model.ask", Predict, Predicted, Role.NODE, provisio
 """The streams carry the data of the batch and of its response."""
 RELAYED_MAX: Final = 256
 """The limit on batches in flight to one node, so that a silent one holds up no others."""
+HEARD_S: Final = 0.02
+"""A holder that has responded this recently is not probed before a batch."""
 INTERNAL_ERROR: Final = "internal error in idunno: see the node's log"
 
 
@@ -45,6 +51,7 @@ class Relay:
         self._node, self._gateway = node, gateway
         self._tasks = Tasks()
         self._in_flight = Counter[str]()  # by node
+        self._heard_s: dict[NodeId, float] = {}  # when each last responded
         node.server.register(RELAY_BATCH, self._serve)
 
     async def stop(self) -> None:
@@ -80,21 +87,37 @@ class Relay:
         try:
             if node is None:
                 raise Unavailable(f"node {batch.to} has left the cluster")
-            if self._has_volume(batch) and any(
-                one.node == node and one.state == "stopped" for one in self._node.members()
-            ):
-                raise Unavailable(f"node {batch.to}, which holds its volume, is stopped: start it")
+            if self._has_volume(batch):
+                await self._check_holder(batch, node)
             caller = self._node.peers.to(node, Lane.CALLS if len(data) <= BODY_BYTES_MAX else Lane.BULK)
             async with caller.open(RELAY_BATCH, batch, timeout_s=decode_request(batch.batch).left_s) as stream:
                 await send_all(stream.send, data)
                 is_sent = True
                 await stream.end()
                 content = await receive_all(stream.receive)
-                return await stream.response(), content
+                predicted = await stream.response()
+                self._heard_s[node] = asyncio.get_running_loop().time()
+                return predicted, content
         except (NotReady, Unavailable, Exhausted, Unconfirmed) as error:
             if batch.node:
                 raise Unavailable(f"node {batch.node}, which served this stream, is unavailable: {error}") from error
             return Predicted.of_error(batch.id, error, is_unsent=not is_sent), b""
+
+    async def _check_holder(self, batch: Predict, node: NodeId) -> None:
+        """Raises Unavailable unless it is there now. A batch that goes to a machine which has just
+        died could not be repeated on the next holder."""
+        holder = f"node {batch.to}, which holds its volume,"
+        state = next((one.state for one in self._node.members() if one.node == node), "active")
+        if state in ("stopped", "failed"):
+            raise Unavailable(f"{holder} {'is stopped: start it' if state == 'stopped' else 'cannot be reached'}")
+        volume, now_s = self._node.machine.volumes.find(batch.model), asyncio.get_running_loop().time()
+        if volume is not None and volume.is_yielded:
+            raise Unavailable(f"{holder} is handing it over to {volume.secondary_name}")
+        if node != self._node.id and now_s > self._heard_s.get(node, -math.inf) + HEARD_S:
+            try:
+                await self._node.peers.to(node).call(PROBE, Empty(), timeout_s=PROBE_S)
+            except IdunnoError as error:
+                raise Unavailable(f"{holder} does not respond: {error}") from error
 
     def _has_volume(self, batch: Predict) -> bool:
         """Such a batch waits for its node's restart. It must not be in flight when the gateway or

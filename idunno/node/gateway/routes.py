@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Callable
 from typing import Final
 
@@ -20,6 +21,8 @@ from idunno.coordinator.state_machine.schema.names import tracking_name
 from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of, ports_of
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.registry_state import reason_of, stopped_reason
+from idunno.features.volumes.core.views import copy_info
+from idunno.features.volumes.core.words import in_words
 from idunno.gateway.inference.core.request import ModelRoute
 from idunno.ipc.patience import STRETCH_MAX
 from idunno.models.hosted.links import reached_from
@@ -45,6 +48,8 @@ READ_S: Final = 2.0
 READ_AGAIN_S: Final = 10.0
 SEE_WHY: Final = "it could not be loaded, and its owners and admins can see why"
 """In place of a load error, which may quote the model's code and variables."""
+AGE_S: Final = 10.0
+"""How often a reason with the age of a copy is renewed."""
 READS_MAX: Final = 4
 """The limit on concurrent reads. A node that starts may have hundreds to read."""
 
@@ -71,6 +76,7 @@ class GatewayRoutes:
         self._on_change = on_change
         self._versions: dict[str, dict[int, _VersionState]] = {}  # by model and number
         self._targets: dict[str, list[str]] = {}  # of each model that has links
+        self._aging: set[str] = set()  # the models whose reasons are about to be renewed
         self._reads, self._tasks = asyncio.Semaphore(READS_MAX), Tasks()
 
     def of(self, model: str) -> ModelRoute | None:
@@ -170,11 +176,16 @@ class GatewayRoutes:
             is_tracked=self._machine.namespace.find(tracking_name(record.model)) is not None,
             has_network=bool(ports_of(record) or links) or record.configured.has_volume,
             has_volume=record.configured.has_volume,
+            volume_holder=self._volume_holder(record),
             may_vary=bool(record.access.secrets or record.custody or record.configured.has_varied),
             holders=tuple(ready),
             wake_s=self._wake_s(record, version.signature),
             stop_s=self._stop_s(record) if record.configured.has_volume else 0.0,
         )
+
+    def _volume_holder(self, record: ModelRecord) -> str:
+        volume = self._machine.volumes.find(record.model) if record.configured.has_volume else None
+        return "" if volume is None else volume.holder_name
 
     def _stop_s(self, record: ModelRecord) -> float:
         setting_s = self._machine.configs.of(record.model).stop_timeout
@@ -200,7 +211,8 @@ class GatewayRoutes:
         return self._wake_s(record, None if known is None else known.signature)
 
     def _why_nowhere(self, record: ModelRecord) -> str:
-        """Why its requests need not wait. They do wait for a volume's holder that restarts."""
+        """Why its requests need not wait. They do wait for a volume's holder that restarts, and for
+        a secondary that takes over."""
         machine = self._machine
         if record.configured.is_stopped:
             return stopped_reason(record)
@@ -211,8 +223,28 @@ class GatewayRoutes:
         if record.configured.has_volume and (node := machine.holder_of(record.model)):
             holder = machine.roster.find(node)
             is_stopped = holder is not None and holder.presence == "stopped"
-            return "" if is_stopped else fitting.why_volume_is_away(machine, record.model)
+            return "" if is_stopped else self._why_volume_is_away(record.model)
         return fitting.why_none(machine.roster, record)
+
+    def _why_volume_is_away(self, model: str) -> str:
+        """With what a restore would bring back, if that is the only way without its holder."""
+        machine = self._machine
+        why, volume = fitting.why_volume_is_away(machine, model), machine.volumes.find(model)
+        if not why or volume is None or volume.secondary is not None:
+            return why
+        if not (volume.is_missing or machine.is_lost(volume)):
+            why += f". If it is lost for good, run `idunno remove {volume.holder_name}` and `idunno volume restore {model}`"
+        if volume.source_copy is None:
+            return f"{why}. The volume has no copy"
+        if model not in self._aging:
+            self._aging.add(model)
+            self._tasks.begin(self._renew_age(model), "age of a copy")
+        return f"{why}. That goes back to {in_words(copy_info(volume.source_copy, round(time.time() * 1000)))}"
+
+    async def _renew_age(self, model: str) -> None:
+        await asyncio.sleep(AGE_S)
+        self._aging.discard(model)
+        self._on_change(model)
 
     async def _fetch(self, store: FileClient, version: _VersionState) -> None:
         record = version.record

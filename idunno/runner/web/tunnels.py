@@ -15,9 +15,9 @@ from collections.abc import Callable
 from typing import Final, TypeAlias
 
 from idunno.base.errors import Exhausted
+from idunno.base.sockets.websockets import CLOSE_FOR_APP
 from idunno.ipc.inference import TunnelFrame
 from idunno.ipc.tunnels import LINK_S, READ_BYTES, TUNNELS_MAX, Flow, Receiver, Splice, Tunnels
-from idunno.ipc.websockets import CLOSE_FOR_APP
 from idunno.models.hosted.web import WebRequest
 from idunno.runner.interface.web import UPGRADE, Message
 from idunno.runner.web.call import AppCall

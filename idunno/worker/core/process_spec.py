@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from idunno.models.hosted.devices import NO_CARDS, Cards, Gpu
 from idunno.models.hosted.links import Link
@@ -13,6 +12,9 @@ from idunno.models.timeouts import NO_TIMEOUTS, TimeoutSettings
 from idunno.sandbox.caches.plan import Caches
 from idunno.sandbox.host.environment import NODES_OWN, Environment
 from idunno.sandbox.volumes.layout import VolumeMount
+
+if TYPE_CHECKING:
+    import socket
 
 
 @dataclass(frozen=True, slots=True)

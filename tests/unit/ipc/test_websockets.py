@@ -4,7 +4,7 @@ from itertools import accumulate
 
 import pytest
 
-from idunno.ipc.websockets import CLOSE_FOR_APP, Framing
+from idunno.base.sockets.websockets import CLOSE_FOR_APP, Framing
 
 FRAMES = [
     b"\x89\x00",

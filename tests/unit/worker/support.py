@@ -141,6 +141,9 @@ class FakeRunner:
     async def cpu_times(self):
         return {id(self): CpuTimes(asyncio.get_running_loop().time() * self.cores_used, 0.0)}
 
+    async def pass_gate(self) -> None:
+        """It has no secondary."""
+
     def note(self, line: str) -> None:
         self.world.notes.append(line)
 

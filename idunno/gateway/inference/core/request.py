@@ -314,6 +314,8 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
     has_volume: bool = False
     """Its only process ends before the next one starts, and no row that it may have run is
     repeated."""
+    volume_holder: str = ""
+    """The only node that may serve it. It gets the requests also before it has reported ready."""
     may_vary: bool = False
     """Its answers may change with its secrets, or with its name's variables."""
     stop_s: float = 0.0

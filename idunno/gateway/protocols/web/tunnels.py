@@ -17,6 +17,7 @@ from typing import Final
 
 from idunno.base.errors import DeadlineExceeded, Exhausted, IdunnoError, NotReady
 from idunno.base.sockets.delivery import keep_alive
+from idunno.base.sockets.websockets import CLOSE_FOR_CLIENT
 from idunno.base.tasks import begin, is_set_within
 from idunno.gateway.http.request import Request
 from idunno.gateway.http.site import Site
@@ -29,7 +30,6 @@ from idunno.gateway.protocols.web.core.headers import for_upgraded_client
 from idunno.gateway.protocols.web.exchange import CheckAccess, Exchange
 from idunno.ipc.inference import TunnelFrame
 from idunno.ipc.tunnels import LINK_S, PIECE_BYTES, READ_BYTES, STALLED_S, Flow, Splice, Tunnels
-from idunno.ipc.websockets import CLOSE_FOR_CLIENT
 
 SOCKETS_MAX: Final = 8_192
 """At one address. They also leave half of its connections to other requests."""

@@ -6,8 +6,9 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import pytest
+from msgspec.structs import replace
 
-from idunno.gateway.channels import outbound
+from idunno.gateway.channels import inbound, outbound
 from idunno.gateway.channels.links import LinkConnection
 from idunno.gateway.control.messages import GetInvitation, Predict, encode, from_gateway
 from idunno.gateway.inference.core.calls import Calls
@@ -215,3 +216,37 @@ async def test_there_is_no_link_without_the_right_ticket_and_certificate(wrong: 
         await until(lambda: peer.is_closed)
         await asyncio.sleep(0)
         assert not has_replica(here)
+
+
+async def test_a_promotion_ends_the_wait_for_a_silent_holder(monkeypatch) -> None:
+    async with linked() as (here, _, process):
+        here.dispatcher.change_routes([replace(WITH_VOLUME, volume_holder="n2")], [])
+        monkeypatch.setattr(outbound, "SILENT_S", 0.01)
+        monkeypatch.setattr(outbound, "PATIENCE_S", 1_000)
+        begun = here.submit()
+        await process.next_batch()
+        monkeypatch.setattr(LinkConnection, "send", lambda *_: None)
+        await until(lambda: not has_replica(here))
+        assert not begun.finished
+        here.dispatcher.change_routes([replace(WITH_VOLUME, volume_holder="n3")], [])
+        await begun.ended()
+        assert "may have taken effect" in str(begun.error)
+
+
+async def test_a_new_holder_gets_the_requests_although_the_old_one_is_still_linked() -> None:
+    async with linked() as (here, _, _):
+        here.dispatcher.change_routes([replace(WITH_VOLUME, state="undeployed", holders=(), volume_holder="n3")], [])
+        here.submit()
+        while not isinstance(message := from_gateway((await here.next_packet()).head), Predict):
+            pass
+        assert message.to == "n3"
+
+
+async def test_a_draining_gateway_waits_for_the_batches_on_their_way(monkeypatch) -> None:
+    monkeypatch.setattr(inbound, "CONFIRM_S", 1_000)
+    async with linked() as (here, there, _):
+        there.dispatcher.drain()
+        here.submit()
+        assert there.dispatcher.inbound.may_get_batches()
+        await until(lambda: not there.dispatcher.inbound.may_get_batches())
+        assert there.dispatcher.is_busy

@@ -22,18 +22,24 @@ BATCH = encode(BodyRequest(1, "", [1], False, 5.0))
 class World:
     """The relay of n1, its gateway and its peers. `outcomes`: of a call, by node; None: silence."""
 
-    def __init__(self, outcomes) -> None:
+    def __init__(self, outcomes, volume=None, state="active") -> None:
         self.outcomes, self.called, self.responses = outcomes, [], []
         nodes = [SimpleNamespace(node=OTHER, name="n2"), SimpleNamespace(node=THIRD, name="n3")]
-        machine = SimpleNamespace(roster=SimpleNamespace(nodes=lambda: nodes), holder_of=lambda model: None)
-        self.relay = relay.Relay(node_context(id=ME, machine=machine, peers=self, server=self), self, wake=None)
+        machine = SimpleNamespace(roster=SimpleNamespace(nodes=lambda: nodes), holder_of=lambda model: volume and OTHER)
+        machine.volumes, members = (
+            SimpleNamespace(find=lambda model: volume),
+            [SimpleNamespace(node=OTHER, state=state)],
+        )
+        self.relay = relay.Relay(
+            node_context(id=ME, machine=machine, peers=self, server=self, members=lambda: members), self, wake=None
+        )
 
     def register(self, method, handler) -> None: ...
 
     def respond(self, predicted, data) -> None:
         self.responses.append(predicted)
 
-    def to(self, node, lane):
+    def to(self, node, lane=None):
         async def nothing(*_) -> None: ...
 
         async def response():
@@ -47,7 +53,7 @@ class World:
             self.called.append(node)
             yield SimpleNamespace(send=nothing, end=nothing, receive=nothing, response=response)
 
-        return SimpleNamespace(open=call)
+        return SimpleNamespace(open=call, call=lambda method, request, timeout_s: response())
 
 
 @pytest.mark.parametrize(
@@ -78,3 +84,19 @@ async def test_a_silent_or_removed_node_holds_up_no_other(monkeypatch) -> None:
     assert {one.id: one.code for one in world.responses} == {1: "exhausted", 2: "", 3: "unavailable"}
     assert {one.id for one in world.responses if one.is_unsent} == {1, 3}
     await world.relay.stop()
+
+
+@pytest.mark.parametrize(
+    ("state", "is_yielded", "outcome", "is_sent"),
+    [
+        ("active", False, Predicted(0, b"response"), True),
+        ("active", False, ConnectionLost("reset"), False),
+        ("active", True, None, False),
+        ("failed", False, None, False),
+    ],
+)
+async def test_only_a_holder_that_is_there_gets_a_batch(state, is_yielded, outcome, is_sent) -> None:
+    world = World({OTHER: outcome}, SimpleNamespace(is_yielded=is_yielded, secondary_name="n3"), state)
+    world.relay.submit(Predict(9, "m", 1, BATCH, to="n2"), b"x")
+    await until(lambda: bool(world.responses))
+    assert (bool(world.called), world.responses[0].is_unsent) == (is_sent, not is_sent)

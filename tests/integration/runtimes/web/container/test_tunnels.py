@@ -29,6 +29,7 @@ from idunno.models.signature import Signature
 from idunno.runner.web.server import WebServer
 from idunno.wire.http_keys import hash_key
 from tests.cluster.harness import until
+from tests.integration.gateway.fake_sender import FakeSender
 from tests.integration.gateway.nodes import Nodes
 from tests.support.tunnels import server
 from tests.support.tunnels.client import MIB, WebSocket, Wire, checksum, pieces, upload
@@ -73,8 +74,8 @@ class Served:
         for gateway in (self.here, self.there):
             gateway.dispatcher.change_routes([route], [])
 
-    def open_channel(self):
-        self.there.dispatcher.open(7, ("m", 1), Packets(self.channel.dup()))
+    def open_channel(self, gate=None):
+        self.there.dispatcher.open(7, ("m", 1), Packets(self.channel.dup()), gate)
 
     def call(self, function, *arguments):
         async def run():
@@ -417,3 +418,24 @@ def test_a_missing_link_is_named(site, monkeypatch):
     monkeypatch.setattr("idunno.runner.web.tunnels.UNCLAIMED_S", 0.1)
     assert "`idunno doctor`" in site.refusal().partition("502")[2]
     assert "`idunno doctor`" in upload(site.port, "/web/m/", 2)[1]
+
+
+@every_way
+def test_messages_wait_for_the_secondary(site):
+    sender = FakeSender()
+
+    def reopen_with_gate():
+        site.there.dispatcher.drain_channel(7)
+        site.open_channel(sender.open_gate())
+
+    site.call(reopen_with_gate)
+    with site.greeted() as opened:
+        for settle, expected in ((sender.acknowledge, b"\x82\x00"), (sender.__exit__, b"")):
+            site.call(sender.write)
+            opened.socket.sendall(b"\x82\x00")
+            until(lambda: sender.wanted, "the echo")
+            assert not select.select([opened.socket], [], [], 0)[0]
+            site.call(settle)
+            assert opened.file.read(2) == expected
+    site.call(site.open_channel)
+    site.noted("closed")
