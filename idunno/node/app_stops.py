@@ -3,6 +3,8 @@
 Rule 1: A stopping node stays in the quorum while a stopping holder of a volume runs apps,
         which would be killed without the lease. So all nodes may get their signal together.
 Rule 2: It does not wait for a node that keeps running, or that has not said that it needs this.
+Rule 3: It hands its volumes over only while another node and a quorum stay. So the stop of a whole
+        cluster moves none.
 """
 
 from __future__ import annotations
@@ -10,13 +12,15 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+from collections.abc import Callable, Coroutine
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from idunno.base.errors import DeadlineExceeded
+from idunno.base.errors import DeadlineExceeded, IdunnoError
 from idunno.base.ids import NodeId
+from idunno.base.tasks import abandon
 from idunno.node.directory.config import CONFIG_FILE, NodeConfig
 from idunno.wire.calls import Call, Empty, Method, Role
 
@@ -28,6 +32,10 @@ log = logging.getLogger("idunno.node")
 ASK_S: Final = 1.0
 """What a hung holder adds to the stop of another node."""
 POLL_S: Final = 0.1
+HAND_OVER_S: Final = 30.0
+"""The longest wait for the secondaries of its volumes, out of the time that its apps have left."""
+READ_S: Final = 3.0
+RECHECK_S: Final = 0.5
 KILLS_FILE: Final = "logs/killed-at-stop.txt"
 """The warnings of the last stop, for the command that has waited for it."""
 
@@ -69,6 +77,33 @@ class AppStops:
     def left_s(self) -> float:
         passed_s = max(0.0, asyncio.get_running_loop().time() - self._began_s)
         return max(0.0, self._config.stop_s - passed_s)
+
+    async def hand_over(self, volumes: Callable[[], Coroutine[Any, Any, None]], timeout_s: float) -> None:
+        """Run `volumes` as rule 3 says. A volume that has yielded by then may be promoted later."""
+        end_s = asyncio.get_running_loop().time() + timeout_s
+        if not await self._does_cluster_stay():
+            return
+        task = asyncio.create_task(volumes())
+        try:
+            while not (await asyncio.wait([task], timeout=RECHECK_S))[0]:
+                if asyncio.get_running_loop().time() >= end_s or not await self._does_cluster_stay():
+                    log.warning("node stops before its volumes are taken over")
+                    return
+            task.result()
+        finally:
+            await abandon(task)
+
+    async def _does_cluster_stay(self) -> bool:
+        node = self._node
+        others = [one.node for one in node.members() if one.state == "active" and one.node != node.id]
+        states, _ = await node.call_all(others, STOP_STATE, Empty(), timeout_s=ASK_S)
+        if all(state.left_s for state in states.values()):
+            return False
+        try:
+            await node.cluster.read(READ_S)
+        except IdunnoError:
+            return False
+        return True
 
     async def keep_quorum(self, timeout_s: float) -> None:
         """Wait as the rules say."""

@@ -37,7 +37,7 @@ from idunno.grep.copy_sender import CopySender
 from idunno.membership.core.events import Changed
 from idunno.membership.core.messages import State
 from idunno.node.admin_parts import AdminParts
-from idunno.node.app_stops import AppStops
+from idunno.node.app_stops import HAND_OVER_S, AppStops
 from idunno.node.directory.config import STOP_S, NodeConfig, parse_address
 from idunno.node.members.discovery import MEET_S, ask_seed, ask_until_answered, meet_newcomers
 from idunno.node.members.introduction import REFUSALS, catch_up
@@ -199,7 +199,7 @@ class Node(AdminParts):
 
     async def stop(self, *, hurry: bool = False) -> bool:
         """Turn unready, hand over leadership, finish requests, finish or return tasks, stop apps,
-        announce `stopped`, close everything.
+        hand over volumes, announce `stopped`, close everything.
 
         It takes at most `config.stop_s`. Returns whether every step ended in time; if not, a
         thread may still wait for a disk that hangs.
@@ -209,6 +209,8 @@ class Node(AdminParts):
         if not hurry:
             self._apps.begin()
             self.agent.takes_apps = False
+            if self.user_code.volumes is not None:
+                self.user_code.volumes.begin_stop()
             self.notifier.tasks.cancel()  # the others may be stopping too
             if self.serving is not None:
                 await steps.wait("notice to load balancers", self.serving.turn_unready(), self.config.unready_s)
@@ -222,8 +224,7 @@ class Node(AdminParts):
                 await steps.take("kept predictions", self.accuracy.drain())
             await steps.wait("agent", self._end_work(), self._apps.cap(TASKS_GRACE_S), TASKS_GRACE_S + STEP_S)
             await steps.take("report of kills", self._apps.report_kills())
-            if self.user_code.volumes is not None:  # while a copy that is cut short still has a leader
-                await steps.take("volumes", self.user_code.volumes.close())
+            await self._stop_volumes()  # while a copy that is cut short still has a leader
             spare_s = max(0.0, self._apps.left_s - STOP_S)
             await steps.wait("apps of other nodes", self._apps.keep_quorum(spare_s), spare_s)
             await steps.take("hand-over", self.driver.stop(transfer=True))
@@ -234,6 +235,16 @@ class Node(AdminParts):
             await steps.take("agent", self.agent.stop(0.0))
         await steps.take_all()
         return not steps.late
+
+    async def _stop_volumes(self) -> None:
+        if (volumes := self.user_code.volumes) is None:
+            return
+        steps = self._to_stop
+        if volumes.holds_any:
+            spare_s = min(HAND_OVER_S, max(0.0, self._apps.left_s - STOP_S))
+            await steps.wait("hand-over of volumes", self._apps.hand_over(volumes.hand_over, spare_s), spare_s)
+            await steps.take("sync of volumes", volumes.sync())
+        await steps.take("volumes", volumes.close())
 
     def _tasks_of(self, part: str) -> Tasks:
         """A group for the background tasks of a part, which ends in its turn at the stop."""

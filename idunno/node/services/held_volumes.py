@@ -49,7 +49,7 @@ class HeldVolumes(VolumeAccess):
         self.agent: Agent | None = None
         """Set it before `open`."""
         self._ends: dict[Key, EndProcess] = {}  # also of processes without a volume, which may get one
-        self._is_running = False
+        self._is_running = self._is_stopping = False
         node.applier.subscribe(self._follow, ModelChanged, RosterChanged)
         discarded.before_baseline = self._on_loaded
         node.server.take_stream = self._take_stream
@@ -63,6 +63,23 @@ class HeldVolumes(VolumeAccess):
     def open(self) -> None:
         self._is_running = True
         self._begin_if_needed(is_needed=exists(self._folder))
+
+    @property
+    def holds_any(self) -> bool:
+        return self._holder is not None and bool(self._holder.held)
+
+    def begin_stop(self) -> None:
+        self._is_stopping = True
+        if self._secondaries is not None:
+            self._secondaries.begin_stop()
+
+    async def hand_over(self) -> None:
+        if self._holder is not None:
+            await self._holder.hand_over()
+
+    async def sync(self) -> None:
+        if self._holder is not None:
+            await self._holder.sync()
 
     async def close(self) -> None:
         self._is_running = False
@@ -183,7 +200,7 @@ class HeldVolumes(VolumeAccess):
 
     async def _pair(self, call: Call[secondary_api.AskToPair]) -> secondary_api.Invitation:
         self._begin_if_needed(is_needed=True)
-        if self._secondaries is None or not self._is_running:
+        if self._secondaries is None or not self._is_running or self._is_stopping:
             raise Conflict("it is starting or stopping")
         return await self._secondaries.accept(call.peer.node, call.request)
 

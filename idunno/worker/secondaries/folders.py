@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from idunno.base.descriptors import sync_file_system
 from idunno.base.os_errors import exists
 from idunno.sandbox.volumes import trees
 from idunno.sandbox.volumes.layout import PARTIAL_STORES, SUBORDINATE
@@ -72,6 +73,12 @@ async def note_boot(folder: VolumeFolder) -> None:
     paired, boot = await on_disk(lambda: _boots(folder))
     if paired != boot:
         await on_disk(lambda: trees.write_atomically(folder.path / _BOOT, boot))
+
+
+async def sync(folder: VolumeFolder) -> None:
+    """Its holder has all writes, and no process. So it may go on by itself after a reboot."""
+    await on_disk(lambda: sync_file_system(str(folder.path)))
+    await folder.remove_mark(_BOOT)
 
 
 async def may_lack_writes(folder: VolumeFolder) -> bool:

@@ -15,6 +15,7 @@ from contextlib import ExitStack, asynccontextmanager
 from typing import Final
 
 from idunno.base.errors import DiskFailed, IdunnoError, NotReady
+from idunno.base.ids import NodeId
 from idunno.base.os_errors import reason
 from idunno.base.tasks import Tasks, is_set_within, until_beat_s
 from idunno.coordinator.state_machine.schema.volumes import DropSecondary, ReportSecondary
@@ -35,6 +36,9 @@ SEARCH_S: Final = 1.0
 RETRY_S: Final = 0.2
 COMMIT_S: Final = 30.0
 """How long a start or a restore waits for the end of a pairing."""
+FIND_S: Final = 5.0
+"""How long a hand-over waits for a stream to begin."""
+POLL_S: Final = 0.05
 CRASHES_MAX: Final = 3
 CRASHES_S: Final = 600.0
 """After so many ends of its sender within this time, the app runs on plain folders."""
@@ -125,7 +129,44 @@ class Pairings(Protection):
             self.role.on_folder_lost()
         self.on_change()
 
+    async def find_successor(self, target: NodeId | None = None) -> bool:
+        if (role := self.role) is None or self._sender is None:
+            return False
+        if target is not None and role.node not in (None, target) and self._search.is_near(target):
+            role.drop("its volume moves to another node")
+            await self._until(lambda role: role.is_alone)
+        last_pairing, begins_by_s = self._holding.record.pairing + 1, lease_clock_s() + FIND_S
+        while self._sender is not None and not self._why_stale:
+            record = self._holding.record
+            has_missed = target is not None and (record.target != target or role.node not in (None, target))
+            if has_missed or record.pairing > last_pairing:
+                break
+            if role.is_paired and record.secondary is not None:
+                return True
+            if role.is_alone and lease_clock_s() > begins_by_s:
+                break
+            await asyncio.sleep(POLL_S)
+        return False
+
+    async def hand_over(self) -> bool:
+        role, sender = self.role, self._sender
+        if role is None or sender is None or self._why_stale:
+            return False
+        if role.is_paired and not sender.has_sent_all:  # it was still being filled at the last rest
+            await sender.rest()
+        if not (role.is_paired and sender.has_sent_all and self._holding.record.secondary):
+            return False
+        role.hand_over(lease_clock_s())
+        await self._until(lambda role: not self._holding.is_current or role.is_alone)
+        return not self._holding.is_current
+
+    async def sync(self) -> None:
+        """Without a secondary, the next start has nobody to yield to."""
+        if self.role is not None and not (self.role.is_alone or self.role.may_lack_writes) and self._holding.is_current:
+            await folders.sync(self._folder)
+
     def on_change(self) -> None:
+        self._has_acted.set()  # the holding may be over
         self._must_act.set()
         self._must_search.set()
 

@@ -66,6 +66,10 @@ class Search:
                 except IdunnoError as error:
                     self.on_failed(node.node, f"{node.name} cannot be its secondary: {error}")
 
+    def is_near(self, node: NodeId) -> bool:
+        """As far as that is known."""
+        return self._surroundings.round_trip_s(node) <= ROUND_TRIP_MAX_S
+
     def on_failed(self, node: NodeId, why: str) -> None:
         self._chooser.on_failed(node, why, lease_clock_s())
 

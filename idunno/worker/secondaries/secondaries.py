@@ -87,10 +87,17 @@ class Secondaries:
         self._tasks.begin(self._probe(in_container=SUBORDINATE in marks), "probe of mounts")
         return api.Invitation(token, key)
 
-    async def close(self) -> None:
+    def begin_stop(self) -> None:
+        """Take nothing over any more, and let the holders find other secondaries."""
         self._is_closed = True
+        for secondary in self._active.values():
+            secondary.role.leave()
+            secondary.changed.set()
+
+    async def close(self) -> None:
+        self.begin_stop()
         await asyncio.gather(self._tasks.end(), self.entrance.close())
-        await asyncio.gather(*(one.leave(SEAL_S) for one in self._active.values()))
+        await asyncio.gather(*(one.wait_for_seal(SEAL_S) for one in self._active.values()))
         for model in list(self._active):
             await self._forget(model)
         while self._installed:
@@ -121,6 +128,8 @@ class Secondaries:
 
     def _begin(self, secondary: Secondary) -> None:
         self._active[secondary.pairing.model] = secondary
+        if self._is_closed:
+            secondary.role.leave()
         secondary.begin()
 
     async def _forget(self, model: str) -> None:

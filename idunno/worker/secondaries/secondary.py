@@ -63,10 +63,8 @@ class Secondary:
         self._hear([messages.HEARD])
         self._receiver.send(messages.PAIR, key.hex(), link=link)
 
-    async def leave(self, timeout_s: float) -> None:
-        """Seal the folder, so that it may still take over after the node's next start."""
-        self.role.leave()
-        self.changed.set()
+    async def wait_for_seal(self, timeout_s: float) -> None:
+        """Once its role has left. A sealed folder may still take over after the next start."""
         await is_set_within(self._is_at_rest, timeout_s)
 
     async def close(self) -> None:

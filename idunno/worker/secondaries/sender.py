@@ -26,6 +26,7 @@ class Sender:
     def __init__(self, marks: list[str], on_change: Callable[[], None], on_end: Callable[[str], None]) -> None:
         self.marks, self._on_change, self._on_end = marks, on_change, on_end
         self.has_ended = self.is_filled = False
+        self.has_sent_all = False  # no process has run since a rest at which the secondary had all
         self.progress = 0, 0  # as in FILLING
         self.why_broken = ""
         self._awaited = Counter[str]()  # the responses that are still to come
@@ -45,6 +46,7 @@ class Sender:
     @contextmanager
     def mounting(self, *, has_network: bool) -> Iterator[Mounting]:
         """The context in which a process starts. Raises OSError."""
+        self.has_sent_all = False
         ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         with theirs:
             self._helper.send(messages.PROCESS, has_network, link=ours)
@@ -56,6 +58,7 @@ class Sender:
     def go_alone(self) -> None:
         """Call it only once the log can get the stream's secondary no more."""
         self.is_filled, self.progress, self.why_broken = False, (0, 0), ""
+        self.has_sent_all = False
         self._awaited[messages.ALONE] += 1
         self._helper.send(messages.ALONE)
 
@@ -81,6 +84,8 @@ class Sender:
             deadline.cancel()
 
     def _hear(self, message: list[Any]) -> None:
+        if message[0] == messages.RESTED:
+            self.has_sent_all = message[1] and not self._awaited[messages.ALONE]
         match message:
             case [messages.RESTED | messages.LOADED | messages.ALONE as response, *_]:
                 self._awaited[response] -= 1

@@ -88,6 +88,7 @@ class Copies:
         await self._copy_ahead()
         if holding.record.must_release:
             async with self._last_copy() as copy:
+                await self._writer.protection.suspend("its volume moves by a copy")
                 await holding.folder.add_mark(RELEASED)
                 await holding.propose(ReleaseVolume(*holding.epoch, copy))
 

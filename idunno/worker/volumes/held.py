@@ -47,6 +47,8 @@ CHECK_S: Final = 5.0
 EXIT_CHECK_S: Final = 0.25
 ROLLOUT_COPY_S: Final = 300.0
 """A rollout goes on without its copy if that fails, or takes longer until the app's stop."""
+FILL_AT_STOP_S: Final = 10.0
+"""How long a stopping node waits for a secondary that is being filled."""
 MISSING: Final = "this node's disk lacks the folder of its volume: see `idunno docs volumes`"
 
 
@@ -147,6 +149,17 @@ class HeldVolume:
             paths = self.holding.machine.configs.of(self.holding.model).volumes
             return await helper.call("places", paths), await helper.call("filled")
 
+    async def hand_over(self) -> None:
+        """Its node stops, and has ended the process. Raises IdunnoError."""
+        protection = self.writer.protection
+        if not self._is_open:
+            return
+        async with self.writer.ended():
+            with suppress(TimeoutError):  # the app is down meanwhile
+                async with asyncio.timeout(FILL_AT_STOP_S):
+                    await protection.find_successor()
+            await protection.hand_over()
+
     async def close(self) -> None:
         await self._tasks.end()
         await self.writer.close()
@@ -160,7 +173,7 @@ class HeldVolume:
             try:
                 await self._open()
                 if self._is_open and self.holding.record.must_release:
-                    await self._copies.release()
+                    await self._move()
                 elif self._is_open:
                     await self._replace_files()
                     self._note_stop()
@@ -199,6 +212,17 @@ class HeldVolume:
             if holding.record.keeps and not holding.record.copies:
                 self._needs_copy.set()
         self.writer.quota.is_disk_low = await on_disk(lambda: shutil.disk_usage(folder.path).free) < DISK_RESERVE
+
+    async def _move(self) -> None:
+        """By a promotion, for which the app serves while the target is filled. Else by a copy."""
+        protection = self.writer.protection
+        if await protection.find_successor(self.holding.record.target):
+            async with self.writer.ended():
+                record = self.holding.record
+                if not record.must_release or (record.secondary == record.target and await protection.hand_over()):
+                    return
+        if self.holding.record.must_release:
+            await self._copies.release()
 
     async def _replace_files(self) -> None:
         if (replacement := self.holding.record.open_replacement) is not None:

@@ -56,6 +56,23 @@ class Holder:
         self._must_read.set()
         self._must_sweep.set()
 
+    async def hand_over(self) -> None:
+        """The node stops, and has ended its processes. Let the secondaries take over."""
+
+        async def hand_over(volume: HeldVolume) -> None:
+            try:
+                await volume.hand_over()
+            except IdunnoError as error:
+                log.warning("volume not handed over", extra={"model": volume.holding.model, "error": str(error)})
+
+        await asyncio.gather(*map(hand_over, self.held.values()))
+
+    async def sync(self) -> None:
+        """The node stops. Raises DiskFailed."""
+        for volume in list(self.held.values()):
+            if volume.writer.running is None:
+                await volume.writer.protection.sync()
+
     async def close(self) -> None:
         await self._tasks.end()
         for volume in self.held.values():

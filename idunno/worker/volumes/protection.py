@@ -7,6 +7,8 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import NamedTuple
 
+from idunno.base.ids import NodeId
+
 
 class Mounting(NamedTuple):
     """What a process needs for its mount. The defaults give it plain folders."""
@@ -54,6 +56,18 @@ class Protection:
 
     async def on_missing(self) -> None:
         """The folder is gone, and its process is killed. A secondary takes over."""
+
+    async def find_successor(self, target: NodeId | None = None) -> bool:
+        """Wait for a secondary, if one can be filled. Returns whether there is one. A `target`
+        replaces any other, for as long as the volume is to move there."""
+        return False
+
+    async def hand_over(self) -> bool:
+        """Let the secondary take over, after `rest`. Returns whether it has."""
+        return False
+
+    async def sync(self) -> None:
+        """The node stops, and no process runs. A reboot must lose no write from now on."""
 
     def on_change(self) -> None:
         """The record or the roster may have changed."""

@@ -69,6 +69,11 @@ class Notes:
         with urllib.request.urlopen(f"http://{self._address}/web/{self.name}/{path}", timeout=60) as response:
             return json.load(response)
 
+    def ask_at(self, node):
+        self._address = until(
+            lambda: next(one["http"] for one in self.cluster.members() if one["name"] == node), f"the port of {node}"
+        )
+
     def add(self):
         self.call("add")
         self.rows += 1

@@ -1,4 +1,4 @@
-"""When a volume moves by itself, and where to. A written volume never leaves a silent holder."""
+"""When a volume moves by itself, and where to. Only its secondary takes it from a silent holder."""
 
 from __future__ import annotations
 
@@ -49,11 +49,11 @@ def versions_using(machine: MachineState, volume: VolumeRecord) -> list[ModelRec
 
 def targets(machine: MachineState, volume: VolumeRecord, able: Able, now_ms: int) -> list[NodeId]:
     """The nodes that could take it, best first. One that also runs the serving version is better,
-    since the next one may fail."""
+    since the next one may fail. Its secondary already has the files."""
     fitting = [able(version) for version in versions_using(machine, volume)] or [list(machine.roster.present_nodes())]
 
-    def rank(node: NodeId) -> tuple[bool, bool, int]:
+    def rank(node: NodeId) -> tuple[bool, bool, bool, int]:
         is_paused = not may_work(machine.roster.node(node), now_ms)
-        return node not in fitting[-1], is_paused, len(machine.volumes.held_by(node))
+        return node not in fitting[-1], is_paused, node != volume.secondary, len(machine.volumes.held_by(node))
 
     return sorted((node for node in fitting[0] if node != volume.holder), key=rank)
