@@ -6,7 +6,9 @@
 #         are retried, which is safe because models change nothing. For those that may have effects,
 #         the link stays open for up to PATIENCE_S, but takes no others. With tunnels it also
 #         stays open that long, and serves again if the gateway responds. A promotion ends the wait.
-# Rule 3: the ticket is presented only to the certificate that the invitation names.
+# Rule 3: on a link that has been quiet, a batch for a volume follows the echo of a ping. If it went
+#         to a machine that has died meanwhile, the next holder could not get it.
+# Rule 4: the ticket is presented only to the certificate that the invitation names.
 from __future__ import annotations
 
 import asyncio
@@ -14,6 +16,7 @@ import itertools
 import logging
 import random
 from collections.abc import Callable, Collection, Sequence
+from functools import partial
 from typing import Final
 
 from idunno.base.errors import ModelFailed
@@ -34,6 +37,7 @@ SILENT_S: Final = 0.5
 PINGS_MAX: Final = 5
 """Pings per SILENT_S. They are counted, not timed, so a pause of this process drops no link."""
 PATIENCE_S: Final = 10.0
+QUIET_S: Final = 0.05
 LINK_CHECK_S: Final = 0.02
 CONNECT_S: Final = 3.0
 INVITATION_INTERVAL_S: Final = 5.0
@@ -57,7 +61,9 @@ class OutboundPeer:
         self._announcement = ProcessList([])  # the last one
         self._numbers = itertools.count()
         self._in_flight: dict[int, RemoteChannel] = {}
+        self._unsent: dict[int, Callable[[], None]] = {}  # those of them that wait by rule 3
         self._missed_pings = 0  # since the last message
+        self._now, self._heard_at = asyncio.get_running_loop().time, 0.0
         self._timer: asyncio.TimerHandle | None = None
 
     async def connect(self, invitation: Invitation) -> None:
@@ -70,7 +76,13 @@ class OutboundPeer:
     def send(self, channel: RemoteChannel, batch: BatchRequest, data: Sequence[Bytes]) -> None:
         number = next(self._numbers)
         self._in_flight[number] = channel
-        self._link.send(Predict(number, *channel.key, encode(batch)), data)
+        predict = Predict(number, *channel.key, encode(batch))
+        if self._now() > self._heard_at + QUIET_S and channel.may_follow_volume:
+            if not self._unsent:
+                self._link.send(Ping())
+            self._unsent[number] = partial(self._link.send, predict, data)
+        else:
+            self._link.send(predict, data)
         if self._timer is None:
             self._ping_soon()
 
@@ -85,7 +97,11 @@ class OutboundPeer:
     # -- called by the connections -----------------------------------------------------------------
 
     def on_message(self, connection: LinkConnection, message: Message, data: bytes | memoryview) -> None:
-        self._missed_pings = 0
+        self._missed_pings, self._heard_at = 0, self._now()
+        if self._unsent:  # before a drain is confirmed
+            unsent, self._unsent = self._unsent, {}
+            for send in unsent.values():
+                send()
         if isinstance(message, Predicted) and message.id in self._in_flight:
             self._in_flight.pop(message.id).receive(message, data)
         elif isinstance(message, ProcessList):
@@ -113,9 +129,9 @@ class OutboundPeer:
     def _give_up(self, kept: dict[int, RemoteChannel]) -> None:
         self.is_connected = False
         self._update_processes(ProcessList([]))
-        in_flight, self._in_flight = self._in_flight, kept
+        in_flight, self._in_flight, unsent, self._unsent = self._in_flight, kept, self._unsent, {}
         for number in sorted(in_flight.keys() - kept.keys()):
-            in_flight[number].receive(Predicted(number, again=True), b"")
+            in_flight[number].receive(Predicted(number, again=True, is_unsent=number in unsent), b"")
 
     def _update_processes(self, announcement: ProcessList) -> None:
         before = self.processes
@@ -129,7 +145,9 @@ class OutboundPeer:
             return
         self._missed_pings += 1
         if self._missed_pings >= PINGS_MAX or not self.is_connected:
-            kept = {number: one for number, one in self._in_flight.items() if one.is_awaited}
+            kept = {
+                number: one for number, one in self._in_flight.items() if one.is_awaited and number not in self._unsent
+            }
             if not (kept or self.tunnels.receivers) or self._missed_pings >= PINGS_MAX * PATIENCE_S / SILENT_S:
                 log.warning("gateway of another node is silent: link closed", extra={"node": self.node})
                 self.close()

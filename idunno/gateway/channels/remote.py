@@ -54,6 +54,11 @@ class RemoteChannel(Channel):
         return first.is_unrepeatable
 
     @property
+    def may_follow_volume(self) -> bool:
+        """Whether the next holder of its model's volume could serve it instead."""
+        return bool(self._owner.volume_holder(self.key[0])) and not self.is_pinned
+
+    @property
     def is_awaited(self) -> bool:
         """Whether it waits for a silent node. One that has lost the volume will not respond."""
         return self.is_unrepeatable and self._owner.volume_holder(self.key[0]) in ("", self.choice.replica.node)

@@ -233,6 +233,19 @@ async def test_a_promotion_ends_the_wait_for_a_silent_holder(monkeypatch) -> Non
         assert "may have taken effect" in str(begun.error)
 
 
+async def test_a_holder_that_has_died_while_the_link_was_quiet_gets_no_request(monkeypatch) -> None:
+    async with linked() as (here, _, process):
+        here.dispatcher.change_routes([replace(WITH_VOLUME, volume_holder="n2")], [])
+        monkeypatch.setattr(outbound, "QUIET_S", -1.0)
+        served = here.submit()
+        await process.answer()
+        await served.ended()
+        monkeypatch.setattr(outbound, "SILENT_S", 0.01)
+        monkeypatch.setattr(LinkConnection, "send", lambda *_: None)
+        here.submit(content=b"aaaa")
+        assert (served.error, await passed_to_node(here)) == (None, b"aaaa")
+
+
 async def test_a_new_holder_gets_the_requests_although_the_old_one_is_still_linked() -> None:
     async with linked() as (here, _, _):
         here.dispatcher.change_routes([replace(WITH_VOLUME, state="undeployed", holders=(), volume_holder="n3")], [])

@@ -1,0 +1,64 @@
+"""A holder that stands still, is replaced, and goes on as if nothing had happened."""
+
+import http.client
+import os
+import signal
+from contextlib import closing, suppress
+
+from bench.support.online_load import family
+from tests.cluster.harness import until
+from tests.cluster.volumes.forgetful import serving_cluster
+from tests.cluster.volumes.writers import Notes
+
+NAMED_FILES = """
+STEPS["put"] = lambda name: pathlib.Path("data", name).write_text("x")
+STEPS["list"] = lambda _: sorted(os.listdir("data"))
+"""
+
+
+def send(processes, number):
+    for process in processes:
+        with suppress(ProcessLookupError):
+            os.kill(process, number)
+
+
+def begin(address, path):
+    connection = http.client.HTTPConnection(address, timeout=90)
+    connection.request("GET", f"/web/notes/{path}")
+    return closing(connection)
+
+
+def outcome(connection):
+    response = connection.getresponse()
+    return response.status, response.read()
+
+
+def call(address, path):
+    with begin(address, path) as connection:
+        return outcome(connection)
+
+
+def test_it_gives_no_stale_read_and_acknowledges_no_write(tmp_path):
+    cluster = serving_cluster(3)
+    cluster.real_children = True  # or its gateway would not be suspended with it
+    with cluster:
+        app = Notes(cluster, tmp_path, "notes")
+        cluster.command("config", app.name, "--volume", "data")
+        cluster.command(*app.write_version(NAMED_FILES))
+        secondary = until(lambda: app.volume()["secondary"], "a secondary", timeout_s=90)
+        holder, addresses = app.volume()["node"], {one["name"]: one["http"] for one in cluster.members()}
+        old, new = addresses[holder], addresses[secondary]
+        assert [call(address, "put/before")[0] for address in (new, old)] == [200, 200]
+
+        node, *children = family(cluster.pid(holder))
+        send([node, *children], signal.SIGSTOP)
+        try:
+            assert call(new, "put/meanwhile")[0] == 200  # it waits for the promotion
+            with begin(old, "list") as read, begin(old, "put/late") as write:
+                send(children, signal.SIGCONT)  # without the node, which would end the app
+                until(lambda: list((cluster.directory / holder).glob("volumes/*/files/data/late")), "the late write")
+                send([node], signal.SIGCONT)
+                assert [outcome(read)[0], outcome(write)[0]] == [502, 502]
+        finally:
+            send([node, *children], signal.SIGCONT)
+        assert call(old, "list") == (200, b'["before", "meanwhile"]')
