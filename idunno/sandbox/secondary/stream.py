@@ -23,7 +23,8 @@ from idunno.sandbox.secondary.transactions import Transactions
 
 WINDOW_BYTES: Final = 8 * 1024**2
 """With this much in flight, the app's next change waits."""
-FILL_WINDOW_BYTES: Final = 2 * 1024**2
+FILL_WINDOW_BYTES: Final = 1024**2
+"""Enough for 100 MB/s at 10 ms. As small files, it takes the secondary 0.3 s."""
 PROMPT_NS: Final = 500_000_000
 """While a secondary lags by more, the filler pauses, and the gate does not begin to wait."""
 CATCH_UP_NS: Final = 60_000_000_000
@@ -53,7 +54,8 @@ class Stream:
         self._awaits_room = False  # in the link's socket
         self._batch_bytes: deque[int] = deque()  # of each batch in flight
         self._bytes_in_flight = 0
-        self._lag_ns = leases.UNLIMITED  # of the last batch that was acknowledged
+        self._prompt_at = -1  # the position of the last acknowledgement, if that was prompt
+        self._fill_end = 0
         self._catch_up_ns: int | None = None  # its deadline, from `end_fill` until `on_filled`
         self._why_broken = ""  # until it is reported
         self._due_ns = 0
@@ -73,7 +75,7 @@ class Stream:
         """Begin to fill a new secondary. Only while alone."""
         self._end.open(self._clock())
         self._transactions.forget()
-        self._lag_ns, self._due_ns = leases.UNLIMITED, 0
+        self._prompt_at, self._due_ns = -1, 0
         try:
             self._link = Link(connected, key, is_sender=True)
         except OSError as error:
@@ -123,6 +125,7 @@ class Stream:
         `on_filled` follows when that position is safe."""
         if self.is_open:
             self._catch_up_ns, self._due_ns = self._clock() + CATCH_UP_NS, 0
+            self._fill_end = self._transactions.logged
 
     @contextmanager
     def atomic(self) -> Iterator[None]:
@@ -182,8 +185,9 @@ class Stream:
         return min(due_ns, end.deadline_ns if end.in_flight else end.heartbeat_ns)
 
     def _catch_up(self, now: int, deadline_ns: int) -> None:
+        has_caught_up = self._prompt_at >= self._fill_end and self._oldest_age_ns() < PROMPT_NS
         # During the fill, the secondary also applies parts of a transaction. So none may be open.
-        if max(self._lag_ns, self._oldest_age_ns()) < PROMPT_NS and not self._transactions.is_open:
+        if has_caught_up and not self._transactions.is_open:
             self._end.begin_waiting(self._transactions.logged)
             self._publish()
             self._send(self._transactions.take_ended(), is_applied=True)
@@ -267,7 +271,8 @@ class Stream:
         end, now, why = self._end, self._clock(), ""
         for response in responses:
             if response == link.ACKNOWLEDGED and end.in_flight:
-                self._lag_ns = now - end.in_flight[0][1]
+                position, sent_ns = end.in_flight[0]
+                self._prompt_at = position if now - sent_ns < PROMPT_NS else -1
                 self._bytes_in_flight -= self._batch_bytes.popleft()
                 end.acknowledged(now)
             elif response == link.BUSY:

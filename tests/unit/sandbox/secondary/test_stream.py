@@ -3,6 +3,7 @@
 import os
 import random
 import socket
+import ssl
 import subprocess
 import time
 from contextlib import ExitStack
@@ -176,6 +177,19 @@ def test_a_slow_secondary_holds_up_the_filler_and_not_the_app(holder, filling):
     assert (holder.waiter(), len(holder.broken)) == ([True], 1)
 
 
+def test_the_gate_does_not_wait_behind_the_backlog_of_the_fill(holder, filling):
+    holder.stream.log(WRITE, b"a", 0, bytes(BATCH_BYTES))
+    holder.stream.end_fill()
+    filling.next_batch()
+    holder.pass_time(3)
+    filling.respond()
+    assert (holder.waiter(), holder.filled) == ([True], [])
+    for _ in range(2):
+        filling.next_batch()
+        filling.respond()
+    assert (holder.filled, holder.broken) == ([True], [])
+
+
 def test_the_fill_does_not_end_inside_a_rewrite(holder, tmp_path):
     ours, theirs = tcp_pair()
     with Secondary(tmp_path, theirs) as secondary:
@@ -243,6 +257,21 @@ def test_another_key_gets_nothing(holder, tmp_path):
         holder.write(b"a", LARGE)
         holder.run_until(lambda: holder.broken)
         assert not any(secondary.files.iterdir())
+
+
+def test_a_peer_with_a_certificate_instead_of_the_key_gets_nothing(holder, tmp_path):
+    pem = str(tmp_path / "peer.pem")
+    command = ["openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=a", "-keyout", pem, "-out", pem]
+    subprocess.run(command, check=True, capture_output=True)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(pem)
+    ours, theirs = socket.socketpair()
+    theirs.setblocking(False)
+    with context.wrap_socket(theirs, server_side=True, do_handshake_on_connect=False) as peer:
+        holder.stream.open(ours, KEY)
+        with pytest.raises(ssl.SSLWantReadError):
+            peer.do_handshake()
+        holder.run_until(lambda: holder.broken)
 
 
 def _sending(stack: ExitStack, folder) -> tuple[Link, Secondary]:
