@@ -80,16 +80,7 @@ class Backing:
         if node.kind not in (stat.S_IFREG, stat.S_IFDIR):
             raise refusal(errno.ENXIO)
         with self.reach(node) as descriptor:
-            path = path_to(descriptor)
-            try:
-                return os.open(path, flags)
-            except PermissionError:
-                mode = stat.S_IMODE(os.stat(path).st_mode)
-                os.chmod(path, mode | stat.S_IRUSR | stat.S_IWUSR)
-                try:
-                    return os.open(path, flags)
-                finally:
-                    os.chmod(path, mode)
+            return _open_as_owner(path_to(descriptor), flags, None, descriptor, stat.S_IRUSR | stat.S_IWUSR)
 
     def status(self, node: Node) -> os.stat_result:
         if (descriptor := self._held(node)) is not None:
@@ -201,10 +192,24 @@ def path_to(descriptor: int) -> str:
     return f"/proc/self/fd/{descriptor}"
 
 
-def _open_checked(node: Node, folder: int) -> int:
-    """After ESTALE, the kernel looks the caller's path up again."""
+def _open_as_owner(path: str, flags: int, folder: int | None, guard: int, rights: int) -> int:
+    """If the mode of `guard` forbids it, that gets the rights for a moment."""
     try:
-        descriptor = os.open(node.name, os.O_PATH | os.O_NOFOLLOW, dir_fd=folder)
+        return os.open(path, flags, dir_fd=folder)
+    except PermissionError:
+        mode = stat.S_IMODE(os.fstat(guard).st_mode)
+        os.chmod(path_to(guard), mode | rights)
+        try:
+            return os.open(path, flags, dir_fd=folder)
+        finally:
+            os.chmod(path_to(guard), mode)
+
+
+def _open_checked(node: Node, folder: int) -> int:
+    """After ESTALE, the kernel looks the caller's path up again. The caller may have come by
+    another name, and so need not have the right to search this folder."""
+    try:
+        descriptor = _open_as_owner(node.name, os.O_PATH | os.O_NOFOLLOW, folder, folder, stat.S_IXUSR)
     except FileNotFoundError:
         raise refusal(errno.ESTALE) from None
     status = os.fstat(descriptor)

@@ -13,10 +13,11 @@ from typing import Final
 
 from idunno.sandbox.fuse import protocol, system_calls
 from idunno.sandbox.fuse.backing import Backing, path_to
-from idunno.sandbox.fuse.channel import Channel, code_of, refusal, send
+from idunno.sandbox.fuse.channel import Channel, code_of, refusal
 from idunno.sandbox.fuse.mounting import DATA_BYTES_MAX
 from idunno.sandbox.fuse.names import Names
 from idunno.sandbox.fuse.nodes import Node
+from idunno.sandbox.fuse.notices import Notices
 from idunno.sandbox.fuse.observer import Observer
 from idunno.sandbox.fuse.pools import Pool
 from idunno.sandbox.fuse.protocol import COUNT, TRANSFER_IN
@@ -47,10 +48,11 @@ class _Handle:
 
 
 class Contents:
-    def __init__(self, channel: Channel, backing: Backing, names: Names, observer: Observer) -> None:
+    def __init__(self, channel: Channel, backing: Backing, names: Names, notices: Notices, observer: Observer) -> None:
         self._channel = channel
         self._backing = backing
         self._names = names
+        self._notices = notices
         self._observer = observer
         self._files: dict[Node, _OpenFile] = {}
         self._handles: dict[int, _Handle] = {}
@@ -106,9 +108,15 @@ class Contents:
         data, handle = self._channel.data(TRANSFER_IN), self._handles[number]
         file = handle.file
         node.synced = None
-        if (written := os.pwrite(file.descriptor, data, offset)) < size:
-            written += self._write_rest(file.descriptor, data[written:], offset + written)
-            data = data[:written]
+        written = 0
+        try:
+            if (written := os.pwrite(file.descriptor, data, offset)) < size:
+                written += self._write_rest(file.descriptor, data[written:], offset + written)
+                data = data[:written]
+        finally:
+            if written < size and not flags & protocol.WRITE_OF_MAPPING:
+                # The kernel has put all of it into its pages, and the newest ones leave it there.
+                self._notices.drop_pages(node, offset + written, size - written)
         handle.has_written = True
         self._observer.on_write(node, offset, data)
         if file.mode & _SETUID:
@@ -128,7 +136,7 @@ class Contents:
         finally:  # a full disk may stop it halfway
             if (after := os.fstat(descriptor).st_size) != before:
                 self._observer.on_resize(node, after, begins_rewrite=False)
-                self._expire_status(node)
+                self._notices.drop_status(node)
         for start in zeroed:
             self._observer.on_write(node, start, memoryview(bytes(min(DATA_BYTES_MAX, zeroed.stop - start))))
         return b""
@@ -255,11 +263,7 @@ class Contents:
         if (mode := os.fstat(file.descriptor).st_mode) != file.mode:
             file.mode = mode
             self._observer.on_status(node)
-            self._expire_status(node)
-
-    def _expire_status(self, node: Node) -> None:
-        # With a negative offset the kernel keeps the pages, and so waits for no lock.
-        send(self._channel.device, 0, protocol.INVAL_INODE_OUT.pack(node.id, -1, 0), protocol.INVAL_INODE)
+            self._notices.drop_status(node)
 
 
 def drop_setuid(descriptor: int) -> bool:

@@ -22,6 +22,7 @@ from idunno.sandbox.fuse.forgetting import Forgetting
 from idunno.sandbox.fuse.mounting import DATA_BYTES_MAX
 from idunno.sandbox.fuse.names import Names
 from idunno.sandbox.fuse.nodes import Node
+from idunno.sandbox.fuse.notices import Notices
 from idunno.sandbox.fuse.observer import Observer
 from idunno.sandbox.fuse.syncs import Syncs
 
@@ -45,7 +46,11 @@ _FEATURES: Final = (
 class Filesystem:
     """It owns `device`. `exports`: borrowed descriptors of folders, by their paths in the mount.
     The folders that lead to them and to `mount_points` are read-only. `on_end` is called once it
-    was unmounted, and has closed itself. Raises ValueError for a path inside an export."""
+    was unmounted, and has closed itself. Raises ValueError for a path inside an export.
+
+    An overlay needs `has_xattrs`. With them, the first write after each `stat` costs one more
+    request.
+    """
 
     def __init__(
         self,
@@ -55,17 +60,20 @@ class Filesystem:
         mount_points: Sequence[str],
         observer: Observer,
         on_end: Callable[[], None],
+        *,
+        has_xattrs: bool = True,
     ) -> None:
         open_files.raise_limit()
         self._selector = selector
         self._on_end = on_end
         self._backing = backing = Backing(exports, mount_points)
         self._channel = channel = Channel(device)
+        self._notices = notices = Notices(channel)
         names = Names(channel, backing, observer)
-        self._contents = contents = Contents(channel, backing, names, observer)
+        self._contents = contents = Contents(channel, backing, names, notices, observer)
         attributes = Attributes(channel, backing, contents, observer)
         self._syncs = Syncs(channel, backing, observer)
-        self._forgetting = Forgetting(channel, backing)
+        self._forgetting = Forgetting(channel, backing, notices)
         self._handlers: dict[int, Handler] = {
             protocol.INIT: self._init,
             protocol.LOOKUP: names.lookup,
@@ -91,16 +99,19 @@ class Filesystem:
             protocol.GETATTR: attributes.getattr,
             protocol.SETATTR: attributes.setattr,
             protocol.STATFS: attributes.statfs,
-            protocol.GETXATTR: attributes.getxattr,
-            protocol.LISTXATTR: attributes.listxattr,
-            protocol.SETXATTR: attributes.setxattr,
-            protocol.REMOVEXATTR: attributes.removexattr,
             protocol.FSYNC: self._syncs.fsync,
             protocol.FSYNCDIR: self._syncs.fsync,
             protocol.INTERRUPT: self._syncs.interrupt,
             protocol.FORGET: self._forgetting.forget,
             protocol.BATCH_FORGET: self._forgetting.batch_forget,
         }
+        if has_xattrs:
+            self._handlers |= {
+                protocol.GETXATTR: attributes.getxattr,
+                protocol.LISTXATTR: attributes.listxattr,
+                protocol.SETXATTR: attributes.setxattr,
+                protocol.REMOVEXATTR: attributes.removexattr,
+            }
         selector.register(device, selectors.EVENT_READ, self._serve)
 
     def begin_caching(self) -> None:
@@ -114,6 +125,7 @@ class Filesystem:
             return
         self._selector.unregister(self._channel.device)
         self._channel.close()
+        self._notices.close()
         self._syncs.close()
         self._contents.close()
         self._backing.close()
@@ -152,7 +164,7 @@ class Filesystem:
 
     def _init(self, _: Node) -> bytes:
         minor, read_ahead, offered = self._channel.fields(protocol.INIT_IN)
-        self._forgetting.can_prune = minor >= protocol.PRUNING_MINOR
+        self._notices.can_prune = minor >= protocol.PRUNING_MINOR
         agreed = protocol.MAJOR, min(minor, protocol.MINOR), read_ahead, offered & _FEATURES
         background = _BACKGROUND_MAX, _BACKGROUND_MAX * 3 // 4
         pages_max = DATA_BYTES_MAX // mmap.PAGESIZE

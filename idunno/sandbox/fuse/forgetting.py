@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import os
 import stat
-import threading
 from itertools import islice
 from typing import Final
 
 from idunno.sandbox.fuse import protocol
 from idunno.sandbox.fuse.backing import Backing
-from idunno.sandbox.fuse.channel import Channel, send
+from idunno.sandbox.fuse.channel import Channel
 from idunno.sandbox.fuse.nodes import Node
+from idunno.sandbox.fuse.notices import Notices
 
 NODES_MAX: Final = 80_000
 """Python's dictionaries double their size at 87,381 entries."""
@@ -19,13 +18,12 @@ SHARE_TO_FORGET: Final = 16
 
 
 class Forgetting:
-    def __init__(self, channel: Channel, backing: Backing) -> None:
-        self.can_prune = False
+    def __init__(self, channel: Channel, backing: Backing, notices: Notices) -> None:
         self._channel = channel
         self._backing = backing
         self._nodes = backing.nodes
         self._next_at = NODES_MAX
-        self._asking: threading.Thread | None = None
+        self._notices = notices
 
     def forget(self, node: Node) -> None:
         self._nodes.forget(node, *self._channel.fields(protocol.NUMBER))
@@ -40,36 +38,14 @@ class Forgetting:
         count, step = len(self._nodes.by_id), NODES_MAX // SHARE_TO_FORGET
         if count < self._next_at:
             self._next_at = max(NODES_MAX, min(self._next_at, count + step))
-        elif not (self._asking and self._asking.is_alive()):
-            self._next_at = count + step
-            oldest = list(islice(self._nodes.by_id.values(), 2 * step))
-            for node in oldest:  # the next time, others have their turn
-                self._nodes.by_id[node.id] = self._nodes.by_id.pop(node.id)
-            notifications = self._notifications(oldest)
-            device = os.dup(self._channel.device)
-            self._asking = threading.Thread(target=_notify, args=(device, notifications), daemon=True)
-            self._asking.start()
-
-    def _notifications(self, nodes: list[Node]) -> list[tuple[int, bytes]]:
-        if self.can_prune:
-            ids = b"".join(protocol.NUMBER.pack(node.id) for node in nodes)
-            return [(protocol.PRUNE, protocol.PRUNE_OUT.pack(len(nodes)) + ids)]
-        # This drops even a name that is in use. For a folder, it would detach the mounts below.
-        return [
-            (protocol.INVAL_ENTRY, _entry(node.folder, os.fsencode(node.name)))
-            for node in nodes
-            if node.folder and node.kind != stat.S_IFDIR and node not in self._backing.open_files
-        ]
-
-
-def _entry(folder: Node, name: bytes) -> bytes:
-    return protocol.INVAL_ENTRY_OUT.pack(folder.id, len(name)) + name + b"\0"
-
-
-def _notify(device: int, notifications: list[tuple[int, bytes]]) -> None:
-    """This needs a thread, since the kernel waits for locks whose holders wait for our replies."""
-    try:
-        for code, body in notifications:
-            send(device, 0, body, code)
-    finally:
-        os.close(device)
+            return
+        self._next_at = count + step
+        oldest = list(islice(self._nodes.by_id.values(), 2 * step))
+        for node in oldest:  # the next time, others have their turn
+            self._nodes.by_id[node.id] = self._nodes.by_id.pop(node.id)
+        if self._notices.can_prune:
+            self._notices.prune(oldest)
+            return
+        for node in oldest:
+            if node.folder and node.kind != stat.S_IFDIR and node not in self._backing.open_files:
+                self._notices.drop_name(node.folder, node.name)

@@ -27,6 +27,7 @@ class Offer(NamedTuple):
     mount_points: Sequence[str]  # empty, read-only folders, over which others get mounted
     files: str  # where the volume's own folder is in the mount
     layer: str  # where the root of the process's layer is
+    has_xattrs: bool = True  # only an overlay needs them, and they slow writes down
 
 
 def send(link: socket.socket, *message: object, descriptor: int | None = None) -> None:

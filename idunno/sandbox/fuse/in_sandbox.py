@@ -30,7 +30,9 @@ def enter(sender: int, directory: str, own: str, files: str) -> None:
     with namespaces.own_mounts():
         bound = [*_other_folders(directory), str(layer.with_name(GIVEN))]
         sources = [os.open(f"{directory}/{name}", os.O_PATH) for name in bound]
-        offer = Offer({str(layer): own, str(volume): files}, [*bound, *marks], str(volume), str(layer))
+        offer = Offer(
+            {str(layer): own, str(volume): files}, [*bound, *marks], str(volume), str(layer), has_xattrs=False
+        )
         _handover = Handover(sender)
         # With `for_others`, a node without root could not measure the process's open files.
         _handover.on_mounted(mount(directory, for_others=False), offer)

@@ -35,7 +35,7 @@ ATIME_NOW, MTIME_NOW, SET_DROPS_SETUID = 1 << 7, 1 << 8, 1 << 11
 
 # Flags of other requests and replies.
 OPEN_DROPS_SETUID: Final = 1
-WRITE_DROPS_SETUID: Final = 4
+WRITE_OF_MAPPING, WRITE_DROPS_SETUID = 1, 4
 KEEP_CACHE: Final = 2
 ONLY_DATA: Final = 1
 EXCHANGE: Final = 2

@@ -214,7 +214,13 @@ class Mount:
             offer, sender.replica, sender.stream, sender.on_error, waits_in_sync=self._waits_in_sync
         )
         self._filesystem = Filesystem(
-            device, sender.selector, exports, offer.mount_points, self._follower, sender.end_mount
+            device,
+            sender.selector,
+            exports,
+            offer.mount_points,
+            self._follower,
+            sender.end_mount,
+            has_xattrs=offer.has_xattrs,
         )
         held.callback(self._filesystem.close)
 

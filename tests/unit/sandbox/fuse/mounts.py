@@ -39,11 +39,13 @@ def private_mounts():
 class Mount:
     """`call` runs a function in the serving thread, between two requests."""
 
-    def __init__(self, place, exports, mount_points, observer, selector):
+    def __init__(self, place, exports, mount_points, observer, selector, **options):
         self.path = place
         self.ended = threading.Event()
         self.selector = selector
-        self.filesystem = Filesystem(mount(str(place)), selector, exports, mount_points, observer, self.ended.set)
+        self.filesystem = Filesystem(
+            mount(str(place)), selector, exports, mount_points, observer, self.ended.set, **options
+        )
         self._calls = SimpleQueue()
         self._bell, self._ringer = socket.socketpair()
         selector.register(self._bell, selectors.EVENT_READ, self._take_call)
@@ -84,7 +86,7 @@ class Mount:
 
 
 @contextmanager
-def mounted(place: Path, exports: dict[str, Path], observer=None, *, mount_points=(), caches=True):
+def mounted(place: Path, exports: dict[str, Path], observer=None, *, mount_points=(), caches=True, **options):
     """Show the folders at `place`, and yield a Mount."""
     place.mkdir(exist_ok=True)
     with ExitStack() as stack:
@@ -93,7 +95,7 @@ def mounted(place: Path, exports: dict[str, Path], observer=None, *, mount_point
         for descriptor in descriptors.values():
             stack.callback(os.close, descriptor)
         selector = stack.enter_context(selectors.DefaultSelector())
-        served = Mount(place, descriptors, mount_points, observer or Observer(), selector)
+        served = Mount(place, descriptors, mount_points, observer or Observer(), selector, **options)
         stack.callback(served.stop)
         if caches:
             served.call(served.filesystem.begin_caching)
