@@ -152,6 +152,23 @@ RUN ln -s python /usr/local/bin/python3.14
     return _cached(SMALL_FLASK, lambda cache: cache.build(SMALL_FLASK, dockerfile))
 
 
+def small_databases_image() -> str:
+    """The small Flask with gunicorn, Debian's PostgreSQL and Redis, and their clients."""
+    tag = "localhost/small-databases:3.14"
+    dockerfile = f"""FROM {python_image()}
+RUN apt-get update && apt-get install --yes --no-install-recommends postgresql redis-server
+RUN pip install --no-cache-dir --ignore-installed --root /small gunicorn pg8000 redis
+RUN cd /usr/lib/postgresql/* && rm -r lib/bitcode lib/llvmjit* && tar -ch $PWD /usr/share/postgresql \\
+    /usr/bin/redis-server /usr/share/zoneinfo /etc/passwd /etc/group /etc/ld.so.cache /usr/local/lib/libffi.so.8 \\
+    $(ldd bin/* /usr/bin/redis-server | grep -o ' /[^ ]*' | sort -u) | tar -xC /small \\
+    && ln -s $PWD/bin /small/usr/lib/postgresql/bin
+FROM {small_flask_image()}
+COPY --from=0 /small /
+ENV PATH=/usr/lib/postgresql/bin:/usr/local/bin:/usr/bin:/bin
+"""
+    return _cached(tag, lambda cache: cache.build(tag, dockerfile))
+
+
 def web_image(version: str = "3.14") -> str:
     """Python with Flask, gunicorn, FastAPI and uvicorn."""
     tag = f"localhost/web:{version}"

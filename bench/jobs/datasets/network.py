@@ -62,6 +62,13 @@ class Host:
             _libc("setns", self._namespace, CLONE_NEWNET)
             yield
 
+    def disconnect(self) -> None:
+        """Its packets vanish, and its own interface stays up."""
+        _run(f"ip link set {self._port} nomaster")
+
+    def connect(self) -> None:
+        _run(f"ip link set {self._port} master hub")
+
     def limit(self, mbit: int) -> None:
         """In both directions."""
         bucket = f"root tbf rate {mbit}mbit burst 128kb latency 50ms"

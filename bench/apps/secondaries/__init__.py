@@ -1,0 +1,1 @@
+"""Volumes with a secondary: losses, fencing, rates, fills and restarts."""
