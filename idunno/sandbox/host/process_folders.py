@@ -26,8 +26,6 @@ FIXED: Final = "volume-"
 """Before a model's name. Apps have stored these paths, so they must never change."""
 TURN_S: Final = 120.0
 """The previous process may have left gigabytes of small files."""
-_THIS_RUN: Final = os.urandom(4).hex()
-_NUMBERS: Final = itertools.count(1)
 
 
 class ProcessFolder:
@@ -83,9 +81,11 @@ class ProcessFolders:
     def __init__(self, directory: str) -> None:
         self._parent = Path(directory, FOLDER)
         self._taken: dict[str, asyncio.Event] = {}  # each is set when its name is free again
+        # A volume brings its folder's name to other nodes, which may be forks of the same process.
+        self._this_run, self._numbers = os.urandom(4).hex(), itertools.count(1)
 
     def new(self) -> ProcessFolder:
-        return self._take(f"{_THIS_RUN}-{next(_NUMBERS)}")
+        return self._take(f"{self._this_run}-{next(self._numbers)}")
 
     async def fixed(self, model: str, home: str = "") -> ProcessFolder:
         """Waits until that of the model's previous process is removed. `home`: as in VolumeRecord.
@@ -101,7 +101,7 @@ class ProcessFolders:
 
     async def remove_leftovers(self) -> None:
         for left in await asyncio.to_thread(lambda: list(self._parent.glob("*"))):
-            if not left.name.startswith(_THIS_RUN) and left.name not in self._taken:
+            if not left.name.startswith(self._this_run) and left.name not in self._taken:
                 await self._take(left.name).remove()
 
     def _take(self, name: str) -> ProcessFolder:

@@ -33,6 +33,12 @@ async def test_each_process_gets_the_same_empty_folder_once_the_previous_one_is_
         first.use(pytest.fail)
 
 
+def test_nodes_that_are_forks_of_one_process_never_have_the_same_folder_name(tmp_path):
+    """A volume takes its first process's name to the next holder, where that must be free."""
+    runs = {Path(ProcessFolders(str(tmp_path / node)).new().path).name.partition("-")[0] for node in ("n1", "n2")}
+    assert len(runs) == 2
+
+
 def test_a_resolved_path_stays_in_the_project_unless_it_leads_out_of_its_folder(tmp_path, monkeypatch):
     top, home = tmp_path / "files", tmp_path / "home"
     monkeypatch.setattr(os.path, "realpath", os.path.realpath)
