@@ -7,7 +7,7 @@ from idunno.coordinator.state_machine.fitting import why_volume_is_away
 from idunno.coordinator.state_machine.machine_state import MachineState
 from idunno.coordinator.state_machine.schema.kept_copies import space_limit, space_of
 from idunno.coordinator.state_machine.schema.volumes import VolumeCopy, VolumeRecord
-from idunno.features.volumes.api import UNREACHABLE_STATES, VolumeCopyInfo, VolumeInfo
+from idunno.features.volumes.api import UNREACHABLE_STATES, Usage, VolumeCopyInfo, VolumeInfo
 from idunno.models.hosted.volumes import SECONDARIES_SINCE
 
 
@@ -32,7 +32,7 @@ def state_of(machine: MachineState, volume: VolumeRecord) -> str:
     return "moving" if volume.target else "ready"
 
 
-def volume_info(machine: MachineState, volume: VolumeRecord, now_ms: int, size: int | None = None) -> VolumeInfo:
+def volume_info(machine: MachineState, volume: VolumeRecord, now_ms: int, usage: Usage | None = None) -> VolumeInfo:
     config = machine.configs.of(volume.model)
     state = state_of(machine, volume)
     is_taking_over = state == "failing-over" or (state == "moving" and not volume.target)
@@ -54,13 +54,13 @@ def volume_info(machine: MachineState, volume: VolumeRecord, now_ms: int, size: 
         epoch=volume.epoch,
         limit=config.volume_limit,
         copies=[copy_info(copy, now_ms) for copy in volume.copies],
-        size=size,
+        size=usage.size if usage else None,
         reason="; ".join(filter(None, reasons)),
         copies_size=space_of(volume.copies, machine.stored_size),
         copies_limit=space_limit(config.volume_limit),
         keeps=_keeps(machine, volume.model),
         secondary=volume.secondary_name or None,
-        why_no_secondary=_why_no_secondary(machine, volume),
+        why_no_secondary=_why_no_secondary(machine, volume, usage),
     )
 
 
@@ -75,7 +75,7 @@ def why_secondary_is_ruled_out(machine: MachineState, model: str) -> str:
     return "" if machine.has_volume(model) else "the volume is unused"
 
 
-def _why_no_secondary(machine: MachineState, volume: VolumeRecord) -> str:
+def _why_no_secondary(machine: MachineState, volume: VolumeRecord, usage: Usage | None) -> str:
     if volume.secondary is not None:
         return ""
     if why := why_secondary_is_ruled_out(machine, volume.model):
@@ -83,8 +83,10 @@ def _why_no_secondary(machine: MachineState, volume: VolumeRecord) -> str:
     if state_of(machine, volume) in UNREACHABLE_STATES:
         return "it had none when its holder went away"
     if volume.filling is not None:
-        return f"{machine.roster.name(volume.filling)} is being filled"
-    return volume.no_secondary or "it gets one when the app next starts"
+        sent, total = usage.filled if usage else (0, 0)
+        progress = f", and has {sent:,} of {total:,} files and folders" if total else ""
+        return f"{machine.roster.name(volume.filling)} is being filled{progress}"
+    return volume.no_secondary or "one is being chosen"
 
 
 def _keeps(machine: MachineState, model: str) -> bool:

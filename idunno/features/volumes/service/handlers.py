@@ -68,12 +68,12 @@ class VolumeService:
         return api.VolumeList(*page(map(self._info, owned)))
 
     async def _get(self, call: Call[ByModel]) -> api.VolumeInfo:
-        volume, size = await self._owned(call), None
+        volume, usage = await self._owned(call), None
         if volume.holder is not None and state_of(self._machine, volume) in api.HELD_STATES:
             with suppress(IdunnoError):  # the size is shown as unknown
                 holder = self._node.peers.to(volume.holder)
-                size = (await holder.call(api.HOLDER_USAGE, call.request, timeout_s=USAGE_S)).size
-        return self._info(volume.model, size)
+                usage = await holder.call(api.HOLDER_USAGE, call.request, timeout_s=USAGE_S)
+        return self._info(volume.model, usage)
 
     async def _copy(self, call: Call[api.ByCopy]) -> api.StoredCopy:
         volume = await self._owned(call)
@@ -244,8 +244,8 @@ class VolumeService:
     def _is_owner(self, actor: Actor, model: str) -> bool:
         return self._machine.shares.allows(actor, MODEL, model, owner_of(self._machine, MODEL, model))
 
-    def _info(self, model: str, size: int | None = None) -> api.VolumeInfo:
-        return volume_info(self._machine, self._machine.volumes.get(model), self._node.now_ms(), size)
+    def _info(self, model: str, usage: api.Usage | None = None) -> api.VolumeInfo:
+        return volume_info(self._machine, self._machine.volumes.get(model), self._node.now_ms(), usage)
 
 
 def _now_s() -> float:
