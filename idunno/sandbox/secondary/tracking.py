@@ -45,6 +45,7 @@ class Tracker:
         self._lent, self.keeping = lent, Keeping(lent)
         self._of_load: set[str] | None = set()  # the paths of the data that it has written; None: it has ended
         self._deleted = deleted.read(Path(handle(locations.files)))
+        self._has_deleted = False
         self._list_bytes = 0  # of DELETED_FILE at the secondary; 0: it has the one in the volume's folder
 
     def in_volume(self, path: str) -> Spot:
@@ -58,8 +59,8 @@ class Tracker:
 
     def on_filled(self) -> None:
         """The fill has sent the list from the volume's folder, which is older."""
-        if self._list_bytes:
-            self._list_bytes = 0
+        self._list_bytes = 0
+        if self._has_deleted:
             self._list(())
 
     def on_rename(self, old: Spot | None, new: Spot | None) -> None:
@@ -116,7 +117,8 @@ class Tracker:
         else:
             self._replica.add(spot.name, inode)
         for store, kept in stores if is_whole or inode != FOLDER else ():
-            for path in () if all(kept) else store.members():
+            is_complete = all(kept) and spot.path not in store.keys
+            for path in () if is_complete else store.members():
                 self._add_whole(self.in_layer(path))
         return not is_whole
 
@@ -218,6 +220,9 @@ class Tracker:
     def _list(self, names: Collection[str]) -> None:
         """Add to the secondary's list of deletions. An app may delete thousands, one at a time."""
         self._deleted.update(names)
+        self._has_deleted = True
+        if self._replica.unsent is not None:  # see `on_filled`
+            return
         if self._list_bytes:
             offset, text = self._list_bytes - len("]"), "".join(f", {json.dumps(name)}" for name in names) + "]"
         else:
