@@ -94,7 +94,8 @@ def disk_usage(disk: os.statvfs_result) -> bytes:
     return _STATFS_OUT.pack(*counts, disk.f_bsize, disk.f_namemax, disk.f_frsize)
 
 
-def _fields(status: os.stat_result) -> tuple[int, ...]:
+def _fields(status: os.stat_result) -> tuple[float, ...]:
+    """As a tuple, a status has whole seconds."""
     mode, inode, _, links, user, group, size, accessed, modified, changed = status
     return (
         *(inode, size, status.st_blocks, accessed, modified, changed),

@@ -93,9 +93,9 @@ class Syncs:
     def _finish_part(self, sync: _Sync) -> None:
         with self._lock:
             sync.parts_left -= 1
-            is_due = not sync.parts_left and self._waiting.pop(sync.number, None)
-        if is_due:
-            self._channel.reply_later(sync.number, code=sync.code)
+            if sync.parts_left or self._waiting.pop(sync.number, None) is None:
+                return
+        self._channel.reply_later(sync.number, code=sync.code)
 
     def _release_killed(self) -> None:
         while not self._closed.wait(KILL_CHECK_S):
