@@ -256,6 +256,7 @@ class Pairings(Protection):
                 continue
             if self._sender is not None and node is not None:
                 self._sender.go_alone()
+                log.info("secondary of a volume dropped", extra={"model": record.model, "why": record.no_secondary})
                 if not self._why_stale:
                     self._search.on_failed(node, record.no_secondary)
             self._has_acted.set()
@@ -265,8 +266,11 @@ class Pairings(Protection):
         """Report the state of its stream."""
         if self._sender is None or role.node is None:
             return
+        name = self._holding.machine.roster.name(role.node)
         if self._sender.why_broken:
-            role.drop(f"{self._holding.machine.roster.name(role.node)} was dropped: {self._sender.why_broken}")
+            role.drop(f"{name} was dropped: {self._sender.why_broken}")
+        elif self._search.has_better_than(role.node):
+            role.drop(f"{name} cannot run the version that serves")
         elif self._sender.is_filled:
             role.on_filled()
 

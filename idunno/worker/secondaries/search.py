@@ -70,6 +70,11 @@ class Search:
         """As far as that is known."""
         return self._surroundings.round_trip_s(node) <= ROUND_TRIP_MAX_S
 
+    def has_better_than(self, node: NodeId) -> bool:
+        """Whether it cannot run the version that serves by now, while another node could."""
+        others = self._others()
+        return all(one.node != node for one in others) and any(one.presence == "present" for one in others)
+
     def on_failed(self, node: NodeId, why: str) -> None:
         self._chooser.on_failed(node, why, lease_clock_s())
 
