@@ -15,19 +15,22 @@ from idunno.sandbox.secondary.replica import Replica
 
 def compare(replica: Replica, locations: Locations, written: Collection[int] = ()) -> None:
     """`written`: the inodes whose content may have changed all the same. Raises OSError."""
+    replica.remove_record(DELETED_FILE)
+    for name in (PLACES_FILE, DELETED_FILE):  # these are replaced, so any file may have their inodes now
+        if (entry := replica.ledger.find(name)) is not None:
+            replica.remove(entry, name)
     lacking = _present(replica.ledger, locations)
     folders = {name.rpartition("/")[0] for name in lacking}
     folders.update(*map(parents_of, list(folders)))
 
     def stays(name: str, inode: int) -> bool:
-        if name in (PLACES_FILE, DELETED_FILE) or inode in written:  # a second replacement may reuse an inode
+        if inode in written:
             return False
         if lacking.get(name) == inode:
             del lacking[name]
             return True
         return inode == FOLDER and name in folders
 
-    replica.remove_record(DELETED_FILE)
     replica.prune(replica.ledger.top, "", stays)
     for name, inode in lacking.items():
         replica.add(name, inode)

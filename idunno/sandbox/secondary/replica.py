@@ -113,7 +113,10 @@ class Replica:
         self._owner = owner
 
     def write_record(self, name: str, offset: int, text: str) -> None:
-        """For one of the volume's own files, which the holder writes only at the process's end."""
+        """For one of the volume's own files, which the holder writes only at the process's end.
+        A fill may not have sent its start, so write it again after that."""
+        if self._unsent is not None:
+            return
         if not offset:
             self._log_status(records.FILE, os.fsencode(name), os.fstat(self._locations.files))
         data = text.encode()

@@ -208,6 +208,8 @@ class Stream:
             self._send(self._transactions.take_ended(), is_applied=True)
         if len(self._transactions.gathered) >= BATCH_BYTES:
             self._send(self._transactions.take_all(), is_applied=self._end.state == leases.FILLING)
+        if self._awaits_room:  # the loop may not get its turn before the deadline
+            self._exchange()
         if self._bytes_in_flight > WINDOW_BYTES:
             self._wait_for_room()
 
