@@ -42,8 +42,9 @@ POLL_S: Final = 0.05
 CRASHES_MAX: Final = 3
 CRASHES_S: Final = 600.0
 """After so many ends of its sender within this time, the app runs on plain folders."""
-NO_MOUNT: Final = "its process started without a mount: it gets a secondary at its next start"
-BEING_PREPARED: Final = "its secondary is being chosen"
+NO_MOUNT: Final = "it gets one when the app next starts: run `idunno restart {}`"
+SENDER_ENDED: Final = "the helper that serves its files has ended"
+BEING_PREPARED: Final = "one is being chosen"
 
 
 class Pairings(Protection):
@@ -184,7 +185,7 @@ class Pairings(Protection):
         if self._holding.record.open_replacement is not None:
             return Lack("its files are being replaced")
         if len(self._crashes) == CRASHES_MAX and lease_clock_s() < self._crashes[0][0] + CRASHES_S:
-            return Lack(f"its sender has ended {CRASHES_MAX} times: {self._crashes[-1][1]}", is_obstructed=True)
+            return Lack(f"{SENDER_ENDED} {CRASHES_MAX} times: {self._crashes[-1][1]}", is_obstructed=True)
         return await self._search.obstacle(in_container=await self._folder.has_mark(SUBORDINATE))
 
     async def _start_sender(self, marks: list[str]) -> None:
@@ -207,9 +208,9 @@ class Pairings(Protection):
         assert self.role is not None
         log.warning("sender of a volume ended", extra={"model": self._holding.model, "error": why})
         self._crashes.append((lease_clock_s(), why))
-        self._why_stale = f"its sender has ended: {why}"
+        self._why_stale = f"{SENDER_ENDED}: {why}"
         self.role.on_sender_ended(self._why_stale)
-        self._volume.kill(f"the helper that serves its files has ended: {why}")
+        self._volume.kill(self._why_stale)
         self._volume.on_change()
         self.on_change()
 
@@ -292,7 +293,7 @@ class Pairings(Protection):
         if (obstacle := await self._obstacle()).why:
             return obstacle
         if sender is None or self._why_stale:
-            return Lack(NO_MOUNT if self._volume.is_running() else BEING_PREPARED)
+            return Lack(NO_MOUNT.format(pairing.model) if self._volume.is_running() else BEING_PREPARED)
         await folders.note_boot(self._folder)
         found = await self._search.connect(pairing, self._volume.size(), sender.marks)
         if isinstance(found, Lack):
