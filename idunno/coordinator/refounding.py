@@ -61,6 +61,9 @@ def refound(machine: ClusterStateMachine, founding: Founding, at_ms: int, *, job
     workers = {worker.node for model in machine.registry.all_versions() for worker in model.workers}
     for gone in sorted(workers - staying):
         machine.registry.remove_node(gone, old.name)
+    for volume in machine.volumes.records():
+        if volume.secondary is not None and volume.secondary not in staying:
+            machine.volumes.put(volume.in_next_pairing(f"{volume.secondary_name} has left the cluster", now_ms))
     deployers = {deployer_of(model) for model in machine.registry.all_versions() if model.access}
     owners = {one.owner for one in machine.registry.all_versions() if one.custody or one.configured.has_settings}
     for user in sorted(deployers | owners | {secret.owner for secret in machine.secrets.records()}):

@@ -438,7 +438,7 @@ def check_restore(machine: MachineState, volume: VolumeRecord, number: int) -> V
     """Returns that copy, or for 0 the one that is closest to the lost files. Raises Conflict,
     NotFound."""
     model, holder = volume.model, volume.holder_name
-    if volume.secondary is not None and (volume.is_missing or machine.is_lost(volume)):
+    if volume.secondary is not None and (volume.is_yielded or volume.is_missing or machine.is_lost(volume)):
         name = volume.secondary_name
         raise Conflict(
             f"{name} has newer files of {model} than any copy, and takes over by itself once it runs: "

@@ -26,12 +26,14 @@ from idunno.coordinator.api import HELLO, Hello, HelloResponse, Succession
 from idunno.coordinator.owners import left_out_access, reserved_owners
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import COPIES_WANTED, NodeRecord, VersionRecord
+from idunno.coordinator.state_machine.schema.volumes import VolumeRecord
 from idunno.node.admin import identity_switch, new_cluster
 from idunno.node.admin.new_cluster import Founder
 from idunno.node.admin.survivors import Survivor, newest, read_survivor, share_smalls, small_missing, small_wanted
 from idunno.node.directory.config import parse_address
 from idunno.node.directory.identity import DirectoryLock, load_secrets
 from idunno.node.members.recovered_cluster import is_verified, load_succession, signed
+from idunno.sandbox.volumes.layout import VOLUMES
 from idunno.wire.certificates import client_context, fingerprint
 from idunno.wire.fan_out import ask_all
 from idunno.wire.rpc import connect_tcp
@@ -224,8 +226,22 @@ async def _report(
         blocks_unnamed=sum(block not in machine.references for block in held),
         users=[user.name for user in machine.roster.users() if user.fingerprint],
         owners=[user.name for user in reserved_owners(machine)],
-        volumes_gone=[one.model for one in machine.volumes.records() if one.is_written and one.holder not in given],
+        volumes_gone=[one.model for one in machine.volumes.records() if await _is_gone(one, survivors)],
     )
+
+
+async def _is_gone(volume: VolumeRecord, survivors: Sequence[Survivor]) -> bool:
+    """A secondary takes over only if its node was stopped in order."""
+    from idunno.worker.secondaries.folders import SecondaryFolder  # few clusters need them
+    from idunno.worker.volumes.folders import Epoch
+
+    directories = {found.identity.node: found.directory for found in survivors}
+    if not volume.is_written or volume.holder in directories:
+        return False
+    if volume.secondary is None or volume.secondary not in directories:
+        return True
+    folder = SecondaryFolder(directories[volume.secondary] / VOLUMES, Epoch(volume.model, volume.id, volume.epoch))
+    return not await folder.is_sealed(volume.pairing)
 
 
 def judge(

@@ -182,8 +182,7 @@ class Secondaries:
         async with self._turns[record.model]:
             if record.model not in self._active:
                 folder = SecondaryFolder(self._node.folder, Epoch(record.model, record.id, record.epoch))
-                is_ours = await folder.cluster() == self._machine.roster.cluster
-                is_sealed = is_ours and await folder.is_sealed(record.pairing)
+                is_sealed = await folder.is_sealed(record.pairing)  # also before `idunno recover`
                 pairing, now_s = pairing_of(record), lease_clock_s()
                 self._begin(self._new(SecondaryRole.after_restart(self._node.id, pairing, now_s, is_sealed=is_sealed)))
 

@@ -65,7 +65,8 @@ def post(address: str, note: str, timeout_s: float = 90) -> dict:
 
 
 class Drill:
-    """Four nodes, with a client at each. `image`: the base of a container; "" for the sandbox."""
+    """Four nodes, with a client at each, and a volume without a secondary. `image`: the base of a
+    container; "" for the sandbox."""
 
     def __init__(self, folder: Path, image: str = "") -> None:
         self.folder, self.project, self.image = folder, folder / "project", image
@@ -87,7 +88,7 @@ class Drill:
         for name, address in self.addresses.items():
             self.cluster.configure(name, http=address)
         with closing(Switch(self.cluster)) as self.switch, self.cluster:
-            self.cluster.command("config", "notes", "--volume", "./data/")
+            self.cluster.command("config", "notes", "--volume", "./data/", "--no-secondary")
             self.deploy("1")
             for step in self.steps(is_whole=is_whole):
                 step()

@@ -3,9 +3,11 @@
 import pytest
 
 from idunno.base.errors import Conflict
+from idunno.coordinator.refounding import Founding, refound
 from idunno.coordinator.state_machine.fitting import why_volume_is_away
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import volumes as v
+from idunno.coordinator.state_machine.volume_changes import check_restore
 from idunno.models.hosted.volumes import SECONDARIES_SINCE
 from tests.support import state_machine
 from tests.support.state_machine import ADMIN, N1, N2, N3, SYSTEM, World
@@ -132,6 +134,13 @@ def test_the_secondary_of_a_removed_holder_is_promoted(world):
     world.do(c.RemoveNode(N4), ADMIN)
     promote(world)
     assert workers(world) == [(N2, "assigned")]
+
+
+def test_a_backup_is_restored_without_its_secondary(world):
+    copy(world)
+    add(world)
+    refound(world.machine, Founding("new", bytes(32), (state_machine.node(9),), ()), world.now_ms, jobs_go_on=False)
+    assert check_restore(world.machine, volume(world), 0).number == 1
 
 
 def test_an_older_cluster_has_no_secondaries():
