@@ -93,9 +93,10 @@ class Names:
         with self._backing.reach(node) as descriptor:
             os.link(path_to(descriptor), name, dst_dir_fd=self._backing.folder(folder), follow_symlinks=True)
             status = os.fstat(descriptor)
+        old = node.path
         self._nodes.add_name(node, folder, name)
         node.synced = folder.synced = None
-        self._observer.on_create(folder.path_of(name))
+        self._observer.on_link(old, folder.path_of(name))
         return self._entry(node, status)
 
     def unlink(self, folder: Node) -> bytes:

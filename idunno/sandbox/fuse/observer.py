@@ -23,7 +23,11 @@ class Observer:
     returns. None may raise. Paths are relative to the mount's root. The default does nothing."""
 
     def on_create(self, path: str) -> None:
-        """A file, folder, symbolic link, hard link or special file, with its final owner."""
+        """A file, folder, symbolic link or special file, with its final owner."""
+
+    def on_link(self, old: str | None, new: str) -> None:
+        """A hard link. `old` is as `File.path`."""
+        self.on_create(new)
 
     def on_remove(self, path: str) -> None:
         """A file, or an empty folder."""

@@ -61,6 +61,11 @@ class Follower(Observer):
     def on_create(self, path: str) -> None:
         self._look(path)
 
+    def on_link(self, old: str | None, new: str) -> None:
+        if old is not None:  # a write through the new name would change it unseen
+            self._look(old)
+        self._look(new)
+
     def on_remove(self, path: str) -> None:
         self._look(path)
 
