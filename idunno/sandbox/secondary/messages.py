@@ -18,7 +18,7 @@ PAIR: Final = "pair"
 ALONE: Final = "alone"
 """The log has no secondary, and cannot get this one any more. End the stream, and open the gate."""
 GATE: Final = "gate"
-"""With a socket, whose other end is for `ipc.gate.Gate`."""
+"""With a socket, whose other end is for `ipc.gate.GateQueue`."""
 PROCESS: Final = "process"
 """With whether `fsync` waits for the secondary, and the socket on which the next process sends
 MOUNTED. The process may start once it is sent."""

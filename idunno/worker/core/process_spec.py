@@ -94,7 +94,7 @@ class ProcessSpec:
     volume: VolumeMount | None = None  # for `settings.volumes`
     caller: str = ""  # its deployment, for `settings.links`
     cards: Cards = NO_CARDS  # those of its container; `gpu` is for a model in the sandbox
-    open_gate: Callable[[], socket.socket] | None = None  # a new socket for an `ipc.gate.Gate`
+    open_gate: Callable[[], socket.socket] | None = None  # a new socket for an `ipc.gate.GateQueue`
 
     @property
     def fits_spare(self) -> bool:
