@@ -53,6 +53,7 @@ from idunno.gateway.inference.core.request import (
 )
 from idunno.gateway.inference.core.route_table import RouteTable
 from idunno.gateway.inference.core.stats import Counts, RequestStats
+from idunno.gateway.inference.core.web_calls import AppLost
 from idunno.ipc.inference import Step
 from idunno.models.openai import PREDICT
 from idunno.scheduler.api.applications import Application, Stage
@@ -450,7 +451,8 @@ class ClientRequest(InferenceRequest):
         is_server_error = self.has_routes and not self.has_streamed and self.status_of(error) >= 500
         is_fault = self._judge(operation, error, now) or (is_server_error and not endpoint.route.is_stopped)
         endpoint.stats.add_failure(now - self.started, error.code, is_fault=is_fault)
-        counts = self.trips_breaker and not (self.has_streamed or self.is_background)
+        # The loss of a volume's holder says nothing about the model, which serves elsewhere next.
+        counts = self.trips_breaker and not (self.has_streamed or self.is_background or isinstance(error, AppLost))
         if counts and endpoint.breaker.record_failure(error, now - self.started, now):
             log.warning("model keeps failing: circuit breaker open", extra={"model": self.model, "code": error.code})
         self.refuse(error)

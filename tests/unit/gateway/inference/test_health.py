@@ -9,6 +9,7 @@ from idunno.base.causes.cause import Why
 from idunno.base.errors import DeadlineExceeded, Exhausted, InvalidArgument, ModelFailed, NotReady
 from idunno.gateway.inference.core import health
 from idunno.gateway.inference.core.request import Body, Load, ModelRoute, Outputs, RoundTrip
+from idunno.gateway.inference.core.web_calls import AppLost
 from idunno.gateway.inference.service import ClientRequest, InferenceService
 from idunno.scheduler.api.applications import Application, Stage, Variant
 from tests.support.fake_gateway import World
@@ -248,3 +249,11 @@ def test_the_refusals_of_a_stopped_model_are_no_faults(is_stopped, name, is_web,
     gateway.fault = NotReady("it does not serve")
     gateway.send(name=name)
     assert gateway.stats(name).faults == (0 if is_stopped else 1)
+
+
+def test_the_loss_of_a_volumes_holder_does_not_open_the_breaker():
+    gateway = Gateway(has_volume=True)
+    gateway.fault = AppLost("its node has stopped")
+    for _ in range(20):
+        gateway.send()
+    assert gateway.batches == 20
