@@ -22,7 +22,7 @@ from idunno.base.os_errors import is_dir
 from idunno.ipc.parent import die_with
 from idunno.sandbox.child.pidfds import pidfd_open, pidfd_send_signal
 from idunno.sandbox.containers.users import new_users
-from idunno.sandbox.kept import baselines, loans, measuring, resets, sets, taking, view
+from idunno.sandbox.kept import baselines, loans, measuring, resets, sets, taking, unchanged, view
 from idunno.sandbox.volumes import incoming, owners, packing, parts, places, trees
 from idunno.sandbox.volumes.layout import FILES, MIRROR
 from idunno.sandbox.volumes.mirror import Mirror
@@ -134,6 +134,9 @@ class Jobs:
 
     def end_loan(self, loaded_ns: int) -> bool:
         return taking.end_loan(self._folder, loaded_ns)
+
+    def drop_unchanged(self) -> None:
+        unchanged.drop(self._folder)
 
     def after_load(self, volume: str) -> bool:
         return baselines.after_load(self._folder, Path(volume) if volume else None)

@@ -11,11 +11,12 @@ from idunno.sandbox.kept.stores import SHARED_MEMORY
 from idunno.sandbox.secondary.ledger import FOLDER, Ledger
 from idunno.sandbox.secondary.locations import Locations, listings
 from idunno.sandbox.secondary.replica import Replica
+from idunno.sandbox.volumes.layout import DIGESTS
 
 
 def compare(replica: Replica, locations: Locations, written: Collection[int] = ()) -> None:
     """`written`: the inodes whose content may have changed all the same. Raises OSError."""
-    replica.remove_record(DELETED_FILE)
+    replica.remove_lists([DELETED_FILE, DIGESTS])
     for name in (PLACES_FILE, DELETED_FILE):  # these are replaced, so any file may have their inodes now
         if (entry := replica.ledger.find(name)) is not None:
             replica.remove(entry, name)

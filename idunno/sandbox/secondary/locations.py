@@ -9,9 +9,11 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
+from idunno.sandbox.kept.baselines import Baseline
+from idunno.sandbox.kept.contents import COMPARED_BYTES_MAX, content_digest
 from idunno.sandbox.kept.layers import Layer, shows_original
 from idunno.sandbox.kept.loans import Loan
-from idunno.sandbox.kept.moving import NOT_THERE, opened, status_of
+from idunno.sandbox.kept.moving import NOT_THERE, opened, opened_path, status_of
 from idunno.sandbox.kept.names import is_within, joined
 from idunno.sandbox.kept.originals import Originals
 from idunno.sandbox.secondary.ledger import FOLDER, OF_IMAGE
@@ -29,6 +31,7 @@ class LentLayer:
             raise FileNotFoundError("the folder of the app's process is gone")
         self.root, self.layer, self._keeps = root, Layer.of(folder), loan.keeps
         self.kinds, self.originals = self.layer.kinds, Originals(folder, self.layer)
+        self._folder, self._baseline = folder, Baseline()
         self._bases, self._places = self.layer.bases, recorded_places(volume / FILES)
         self.declared = set(filter(None, map(self._bases.path_of_declared, loan.declared)))
         self.roots = {path for path, _ in self._bases.roots(self._places)}
@@ -49,6 +52,18 @@ class LentLayer:
         """Where the entry is that a container sees here, if its layer has none; else ""."""
         original = self.originals.at(path) if self.layer.in_container else ""
         return original if original and shows_original(self.root, path) else ""
+
+    def loaded_digest(self, path: str) -> str:
+        """That of the file as the load has left it, or else as shipped; "": it is unknown."""
+        if not self._baseline.has_loaded:
+            self._baseline = Baseline.of(self._folder, 0)
+        if path in self._baseline.digests or not (original := self.originals.at(path)):
+            return self._baseline.digests.get(path, "")
+        status = os.lstat(original)
+        if not stat.S_ISREG(status.st_mode) or status.st_size > COMPARED_BYTES_MAX:
+            return ""
+        with opened_path(os.path.dirname(original)) as folder:
+            return content_digest(folder, os.path.basename(original))
 
     def names_of_image(self, folder: str) -> Collection[str]:
         return self.originals.entries(folder) if self.layer.in_container else ()

@@ -8,11 +8,12 @@ Rule 2: While a secondary is filled, new entries wait for their turn. Afterwards
 from __future__ import annotations
 
 import errno
+import json
 import os
 import stat
 import time
 from collections import deque
-from collections.abc import Buffer, Callable, Generator
+from collections.abc import Buffer, Callable, Generator, Iterable
 from typing import Final
 
 from idunno.sandbox.kept.names import joined
@@ -36,6 +37,7 @@ class Replica:
         self.ledger = Ledger()
         self._stream, self._locations, self._root_id = stream, locations, root_id
         self._names: dict[int, bytes] = {}  # by inode, for the writes
+        self._lists: dict[str, bytearray] = {}  # each item follows a comma
         self._owner = os.fstat(locations.files).st_uid
         self._unsent: deque[Entry] | None = None  # None: no secondary is being filled
         self._sending: Generator[None] | None = None
@@ -112,19 +114,27 @@ class Replica:
             self.send_status(entry)
         self._owner = owner
 
-    def write_record(self, name: str, offset: int, text: str) -> None:
-        """For one of the volume's own files, which the holder writes only at the process's end.
-        A fill may not have sent its start, so write it again after that."""
-        if self._unsent is not None:
-            return
-        if not offset:
-            self._log_status(records.FILE, os.fsencode(name), os.fstat(self._locations.files))
-        data = text.encode()
-        for at in range(0, len(data), PIECE_BYTES):
-            self._stream.log(records.WRITE, os.fsencode(name), offset + at, data[at : at + PIECE_BYTES])
+    def extend_list(self, name: str, items: Iterable[object]) -> None:
+        """For a list in JSON that only the secondary has, until the process ends. An app may add
+        thousands of items, one at a time."""
+        listed = self._lists.setdefault(name, bytearray())
+        end = len(listed)
+        listed += b"".join(b"," + json.dumps(item).encode() for item in items)
+        if self._unsent is None:  # else the fill may still send an older one
+            self._send_list(name, end)
 
-    def remove_record(self, name: str) -> None:
-        self._stream.log(records.REMOVE, os.fsencode(name))
+    def remove_lists(self, names: Iterable[str]) -> None:
+        self._lists.clear()
+        for name in names:
+            self._stream.log(records.REMOVE, os.fsencode(name))
+
+    def _send_list(self, name: str, start: int) -> None:
+        text, encoded = self._lists[name][start:] + b"]", os.fsencode(name)
+        if not start:
+            text[:1] = b"["
+            self._log_status(records.FILE, encoded, os.fstat(self._locations.files))
+        for at in range(0, len(text), PIECE_BYTES):
+            self._stream.log(records.WRITE, encoded, start + at, text[at : at + PIECE_BYTES])
 
     def _sent_name(self, inode: int) -> bytes | None:
         for entry in self.ledger.with_inode(inode):
@@ -205,6 +215,9 @@ class Replica:
         while self._stream.has_room and time.monotonic() < end_s:
             if self._sending is None:
                 if not self._unsent:
+                    self.end_fill()
+                    for name in self._lists:
+                        self._send_list(name, 0)
                     return True
                 self._sending = self._send(self._unsent.popleft())
             if next(self._sending, self) is self:

@@ -136,9 +136,6 @@ class Sender:
             self.replica.end_fill()
             return False
         if is_done:
-            self.replica.end_fill()
-            if self._mount is not None:
-                self._mount.on_filled()
             self.stream.end_fill()
         elif time.monotonic() > self._progress_s + PROGRESS_S:
             self._tell_progress()
@@ -174,10 +171,6 @@ class Mount:
     def on_loaded(self) -> None:
         if self._follower is not None:
             self._follower.on_loaded()
-
-    def on_filled(self) -> None:
-        if self._follower is not None and self._follower.tracker is not None:
-            self._follower.tracker.on_filled()
 
     def stop_following(self) -> None:
         if self._follower is not None:

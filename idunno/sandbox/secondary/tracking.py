@@ -6,10 +6,9 @@ repeated. Each path that it has touched is compared with the ledger instead.
 
 from __future__ import annotations
 
-import json
 import os
 import stat
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
@@ -24,6 +23,7 @@ from idunno.sandbox.secondary.keeping import Keeping
 from idunno.sandbox.secondary.ledger import FOLDER, OF_IMAGE, Entry
 from idunno.sandbox.secondary.locations import LentLayer, Locations, identity, inodes_in
 from idunno.sandbox.secondary.replica import Replica
+from idunno.sandbox.volumes.layout import DIGESTS
 
 
 class Spot(NamedTuple):
@@ -45,8 +45,7 @@ class Tracker:
         self._lent, self.keeping = lent, Keeping(lent)
         self._of_load: set[str] | None = set()  # the paths of the data that it has written; None: it has ended
         self._deleted = deleted.read(Path(handle(locations.files)))
-        self._has_deleted = False
-        self._list_bytes = 0  # of DELETED_FILE at the secondary; 0: it has the one in the volume's folder
+        self._unlisted = set(self._deleted)  # the first new deletion replaces the list at the secondary
 
     def in_volume(self, path: str) -> Spot:
         return Spot(self._locations.files, path, path)
@@ -56,12 +55,6 @@ class Tracker:
 
     def on_loaded(self) -> None:
         self._of_load = None
-
-    def on_filled(self) -> None:
-        """The fill has sent the list from the volume's folder, which is older."""
-        self._list_bytes = 0
-        if self._has_deleted:
-            self._list(())
 
     def on_rename(self, old: Spot | None, new: Spot | None) -> None:
         """None: it is an overlay's work folder."""
@@ -112,6 +105,7 @@ class Tracker:
             if self._of_load is not None:
                 self._of_load.add(spot.path)
                 return True
+            self._note_digest(without_journal(spot.path), [key for store, _ in stores for key in store.keys])
         if is_whole:
             self._add_whole(spot)
         else:
@@ -121,6 +115,11 @@ class Tracker:
             for path in () if is_complete else store.members():
                 self._add_whole(self.in_layer(path))
         return not is_whole
+
+    def _note_digest(self, path: str, keys: list[str]) -> None:
+        """For kept/unchanged.py, if this file alone shows whether its store has changed."""
+        if all(without_journal(key) == path for key in keys) and (digest := self._lent.loaded_digest(path)):
+            self._replica.extend_list(DIGESTS, [(self._lent.name_of(path), digest)])
 
     def _move(self, old: Spot, new: Spot, status: os.stat_result) -> bool:
         """Rename at the secondary too, if the names allow that. Else the files are sent again."""
@@ -215,17 +214,6 @@ class Tracker:
             paths = (path for path in self._lent.originals.walk(spot.path) if self._lent.kinds.of(path) is DATA)
             names = {self._lent.name_of(path) for path in paths if self._lent.may_keep(path)}
             if names := names - self._deleted:
-                self._list(names)
-
-    def _list(self, names: Collection[str]) -> None:
-        """Add to the secondary's list of deletions. An app may delete thousands, one at a time."""
-        self._deleted.update(names)
-        self._has_deleted = True
-        if self._replica.unsent is not None:  # see `on_filled`
-            return
-        if self._list_bytes:
-            offset, text = self._list_bytes - len("]"), "".join(f", {json.dumps(name)}" for name in names) + "]"
-        else:
-            offset, text = 0, deleted.encoded(self._deleted)
-        self._replica.write_record(DELETED_FILE, offset, text)
-        self._list_bytes = offset + len(text)
+                self._replica.extend_list(DELETED_FILE, sorted(names | self._unlisted))
+                self._deleted.update(names)
+                self._unlisted = set()

@@ -50,6 +50,10 @@ LAYERS: Final = "layers"
 """In the folder of a container: Podman's layers, of which one becomes the FILES of its set."""
 UNFINISHED: Final = ".idunno-unfinished"
 """The start of the name of a file or folder that is not complete."""
+DIGESTS: Final = f"{UNFINISHED}-digests"
+"""In a secondary's FILES: the list of those that may be unchanged (sandbox/kept/unchanged.py)."""
+DROPPED: Final = "dropped"
+"""In a promoted secondary's folder: the list of those that are, until they are removed."""
 
 
 class VolumeMount(NamedTuple):

@@ -3,6 +3,7 @@ no sweep takes them for a volume. Coroutines raise DiskFailed."""
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -10,8 +11,9 @@ from typing import Final
 from idunno.base.descriptors import sync_file_system
 from idunno.base.os_errors import exists
 from idunno.sandbox.volumes import trees
-from idunno.sandbox.volumes.layout import PARTIAL_STORES, SUBORDINATE
+from idunno.sandbox.volumes.layout import DIGESTS, DROPPED, PARTIAL_STORES, SUBORDINATE
 from idunno.worker.secondaries import roles
+from idunno.worker.storage.helper import helper_for
 from idunno.worker.storage.stored_files import on_disk
 from idunno.worker.volumes.folders import Epoch, VolumeFolder
 from idunno.worker.volumes.kills import KILLED
@@ -61,7 +63,11 @@ async def take_over(volume: VolumeFolder, epoch: Epoch, pairing: int) -> None:
     received = SecondaryFolder(volume.path.parent, epoch._replace(epoch=epoch.epoch - 1))
     if await received.is_sealed(pairing):
         await on_disk(lambda: volume.replace_with(received.path))
-    await volume.remove_mark(_sealed(pairing))
+    if await volume.has_mark(_sealed(pairing)):
+        if await volume.has_mark(DROPPED) or await on_disk(lambda: os.path.lexists(volume.files / DIGESTS)):
+            async with helper_for(volume.path) as helper:
+                await helper.call("drop_unchanged")
+        await volume.remove_mark(_sealed(pairing))
 
 
 async def marks_of(folder: VolumeFolder) -> list[str]:

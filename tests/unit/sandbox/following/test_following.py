@@ -3,11 +3,12 @@
 import os
 import random
 import shutil
-from contextlib import ExitStack, suppress
+import sqlite3
+from contextlib import ExitStack, closing, suppress
 
 import pytest
 
-from idunno.sandbox.kept import view
+from idunno.sandbox.kept import unchanged, view
 from tests.unit.sandbox.following.pair import Pair
 from tests.unit.sandbox.fuse.mounts import private_mounts
 from tests.unit.sandbox.kept.node import Node, files, read, write
@@ -80,12 +81,27 @@ def change(chance, working):
         chance.choice(steps)()
 
 
+def promoted(pair):
+    """The files that the secondary would start with."""
+    volume = pair.node.directory / "promoted"
+    shutil.rmtree(volume, ignore_errors=True)
+    shutil.copytree(pair.secondary, volume / "files", symlinks=True)
+    unchanged.drop(volume)
+    return files(read(volume / "files"))
+
+
+def assert_promotion_keeps(pair, kept):
+    started = promoted(pair)
+    assert [name for name in kept if started.get(name, SHIPPED.get(name)) != kept[name]] == []
+
+
 def assert_secondary_is_current(pair, working):
     tree, listed = pair.stored()
     secondary, kept, seen = files(tree), files(pair.node.copy()), files(read(working, follows_given=True))
     kept = {name: text for name, text in kept.items() if text or not name.endswith("-wal")}
     assert [name for name in kept if secondary.get(name) != kept[name]] == []
     assert [name for name in secondary if secondary[name] != seen.get(name)] == []
+    assert_promotion_keeps(pair, kept)
     with view.lent_by(pair.node.volume) as lent:
         assert lent.deletions(pair.node.top) - tree.keys() <= listed
     assert not listed.intersection(seen) - tree.keys()
@@ -132,3 +148,20 @@ def test_a_load_that_converts_a_kept_file_sends_the_new_one_with_the_removal(pai
     assert "new.db" not in pair.stored()[0]
     (working / "old.json").unlink()
     assert files(pair.stored()[0]).keys() == {"new.db"}
+
+
+@pytest.mark.parametrize("has_new_row", [False, True])
+def test_an_index_of_the_load_outlasts_a_promotion_only_if_its_content_has_changed(pair, has_new_row):
+    pair.begin_fill()
+    app, working = start(pair, in_container=False, version={"app.py": "code"})
+    write(working, {"db/0a1b2c3d-0a1b-0a1b-0a1b-0a1b2c3d4e5f/header.bin": "index"})
+    with closing(sqlite3.connect(working / "db/chroma.sqlite3", autocommit=True)) as database:
+        database.executescript("pragma journal_mode=wal; create table rows (n); insert into rows values (1)")
+        pair.loaded(app)
+        if has_new_row:
+            database.execute("insert into rows values (2)")
+    write(working, {"upload": "new"})
+
+    assert len(files(pair.stored()[0])) == 3  # the checkpoint has written the database
+    assert promoted(pair).keys() == files(pair.node.copy()).keys()
+    assert len(promoted(pair)) == (3 if has_new_row else 1)

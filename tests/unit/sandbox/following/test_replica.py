@@ -11,10 +11,10 @@ def test_a_deletion_is_not_appended_to_a_list_that_the_new_secondary_lacks(tmp_p
     ours, theirs = tcp_pair()
     with Holder() as holder, Secondary(tmp_path / "secondary", theirs), opened_path(tmp_path) as files:
         replica = Replica(holder.stream, Locations(files), None)
-        replica.write_record(DELETED_FILE, 0, '["a"]')
+        replica.extend_list(DELETED_FILE, ["a"])
         holder.stream.open(ours, KEY)
         replica.begin_fill()
-        replica.write_record(DELETED_FILE, 4, ', "b"]')
+        replica.extend_list(DELETED_FILE, ["b"])
         holder.stream.end_fill()
         holder.run_until(lambda: holder.filled or holder.broken)
         assert not holder.broken
