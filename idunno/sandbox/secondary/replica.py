@@ -13,7 +13,7 @@ import os
 import stat
 import time
 from collections import deque
-from collections.abc import Buffer, Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Iterable
 from typing import Final
 
 from idunno.sandbox.kept.names import joined
@@ -96,7 +96,7 @@ class Replica:
 
     # -- contents ----------------------------------------------------------------------------------
 
-    def change(self, operation: int, inode: int, number: int, data: Buffer = b"") -> None:
+    def change(self, operation: int, inode: int, number: int, data: bytes | memoryview = b"") -> None:
         """A write to a file, or a change of its size."""
         if (name := self._names.get(inode) or self._sent_name(inode)) is not None:
             self._stream.log(operation, name, number, data)
