@@ -12,13 +12,20 @@ import time
 from collections import defaultdict
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 STOP_S: Final = 5.0
 """A thread stops only after its system call, which may be a slow `fsync`."""
 POLL_S: Final = 0.002
 _ENDED: Final = (FileNotFoundError, ProcessLookupError)
 _AT_REST: Final = (b"T", b"t", b"Z", b"X")
+
+
+class Mapping(NamedTuple):
+    pid: int
+    path: str  # as that process sees it
+    inode: int
+    is_writable: bool
 
 
 class Writers:
@@ -43,15 +50,15 @@ class Writers:
             with suppress(ProcessLookupError):
                 os.kill(self._stopped.popitem()[0], signal.SIGCONT)
 
-    def mapped_inodes(self) -> list[int]:
-        """Those of the files that they map as shared memory."""
-        inodes = set()
+    def mappings(self) -> list[Mapping]:
+        """The files that they map as shared memory."""
+        found = []
         for pid in self._processes():
             with suppress(*_ENDED), open(f"/proc/{pid}/maps", "rb") as rows:
-                for _, rights, _, _, inode, *_ in map(bytes.split, rows):
+                for _, rights, _, _, inode, *path in (row.rstrip(b"\n").split(maxsplit=5) for row in rows):
                     if rights.endswith(b"s"):
-                        inodes.add(int(inode))
-        return sorted(inodes)
+                        found.append(Mapping(pid, os.fsdecode(b"".join(path)), int(inode), b"w" in rights))
+        return found
 
     def _stop(self, pid: int) -> bool:
         """Returns whether it was at rest already."""

@@ -15,6 +15,7 @@ from typing import Final
 from idunno.base.errors import DiskFailed, NotReady
 from idunno.base.tasks import Tasks, abandon, end, in_thread, is_set_within, until_beat_s
 from idunno.models.hosted.volumes import BUSY, CLEAN, KILLED, LEASE_S
+from idunno.sandbox.host.mappings import write_back
 from idunno.sandbox.kept.measuring import GROWTH_BYTES, REPORT_S
 from idunno.sandbox.volumes.layout import SUBORDINATE, VolumeMount
 from idunno.sandbox.volumes.pausing import Writers
@@ -60,6 +61,7 @@ class Writer:
         self.is_loading = False
         self._turn = asyncio.Lock()  # held during a load, and while the files must not change
         self._runner: Runner | None = None
+        self._mounting: Runner | None = None  # the last one with a mount
         self._in_container = False
         self._end: EndProcess | None = None
         self._tasks = Tasks()
@@ -98,6 +100,7 @@ class Writer:
                 name = await self._loans.begin(self._holding.model, version, paths, keeps=keeps)
                 mount = VolumeMount(str(folder.files), paths, lock, name, keeps, self._holding.record.home, sender)
                 runner = await spawn(dataclasses.replace(spec, volume=mount, open_gate=open_gate))
+        self._mounting = None if sender is None else runner
         delay_s = POSTPONED_S if self._may_postpone_size() else 0.0
         self._begin_guard(runner, version, measured, delay_s, in_container=bool(spec.image))
         try:
@@ -161,9 +164,13 @@ class Writer:
         self._tasks.begin(self._guard(runner, measured, delay_s), f"guard of volume {self._holding.model}")
 
     async def mapped_inodes(self) -> list[int]:
+        """Afterwards, the node's folders have what the app has written to these files."""
         if (runner := self.running) is None:
             return []
-        return await on_disk(Writers(runner.pid, in_container=self._in_container).mapped_inodes)
+        mappings = await on_disk(Writers(runner.pid, in_container=self._in_container).mappings)
+        if runner is self._mounting:
+            await on_disk(lambda: write_back(runner.pid, mappings))
+        return sorted({one.inode for one in mappings})
 
     @asynccontextmanager
     async def paused(self) -> AsyncIterator[str]:

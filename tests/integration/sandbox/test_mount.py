@@ -14,9 +14,11 @@ import pytest
 
 from idunno.sandbox.host import folders
 from idunno.sandbox.host.limits import Limits
+from idunno.sandbox.host.mappings import write_back
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.sandbox.secondary import probe
 from idunno.sandbox.volumes.layout import FIXED_PATHS, PARTIAL_STORES, VolumeMount
+from idunno.sandbox.volumes.pausing import Writers
 from idunno.worker.processes.shared_files import SharedFiles
 from tests.deploy.programs import need_root
 from tests.integration.sandbox.support import environment, tried
@@ -107,6 +109,22 @@ async def test_an_output_that_the_node_has_taken_outlasts_the_next_task(tmp_path
         finally:
             await sandbox.close()
     assert [(tmp_path / text).read_text() for text in ("first", "second")] == ["first", "second"]
+
+
+async def test_a_copy_gets_what_is_written_to_a_mapping(tmp_path):
+    with mounted(tmp_path) as (volume, _):
+        sandbox = await started(tmp_path, volume)
+        try:
+            await outcome(sandbox, "import mmap; file = open('a b', 'w+b'); file.truncate(4)")
+            assert await outcome(sandbox, "mapped = mmap.mmap(file.fileno(), 0); mapped[:] = b'rows'") == "done"
+            pid, backing = sandbox.transport.get_pid(), Path(sandbox.own, "a b")
+            mappings = Writers(pid, in_container=False).mappings()
+            assert backing.stat().st_ino in [one.inode for one in mappings]
+            assert backing.read_bytes() == bytes(4)
+            write_back(pid, mappings)
+            assert backing.read_bytes() == b"rows"
+        finally:
+            await sandbox.close()
 
 
 def test_a_link_is_not_copied_as_an_output(tmp_path):
