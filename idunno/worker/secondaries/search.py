@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 from typing import Final, NamedTuple
 
@@ -79,9 +80,12 @@ class Search:
         self._chooser.on_failed(node, why, lease_clock_s())
 
     async def _why_none_near(self) -> str:
-        others = self._others()
-        for node in others:
-            if await self._surroundings.measure(node) <= ROUND_TRIP_MAX_S:
+        """A start waits for this, so it measures as little as it can."""
+        others, secondary = self._others(), self._holding.record.secondary
+        if any(node.node == secondary or node.presence != "present" for node in others):
+            return ""
+        for some in (others[:1], others[1:]):
+            if any(one <= ROUND_TRIP_MAX_S for one in await asyncio.gather(*map(self._surroundings.measure, some))):
                 return ""
         return self._chooser.choose(self._candidates(others), lease_clock_s()).why_none
 

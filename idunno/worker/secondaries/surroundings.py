@@ -23,6 +23,8 @@ MEASURE_S: Final = 1.5
 """A busy CPU delays most echoes, but hardly each. So only the fastest counts."""
 TRUST_S: Final = 3_600.0
 """How long a node counts as near."""
+SILENCE_S: Final = 10.0
+"""How long a node that has not responded is left alone."""
 RECHECK_S: Final = 60.0
 """How long an obstacle counts, which somebody may be removing."""
 
@@ -52,14 +54,14 @@ class Surroundings:
 
     async def measure(self, node: NodeRecord) -> float:
         """As `round_trip_s`, after an attempt to learn it."""
-        is_due = node.presence == "present" and not self.round_trip_s(node.node)
-        if is_due and (fastest_s := await self._fastest_echo_s(node.node)):
-            valid_s = TRUST_S if fastest_s <= ROUND_TRIP_MAX_S else RECHECK_S
+        if self._now_s() >= self._measured.get(node.node, (0.0, -math.inf))[1]:
+            fastest_s = await self._fastest_echo_s(node.node)
+            valid_s = SILENCE_S if not fastest_s else TRUST_S if fastest_s <= ROUND_TRIP_MAX_S else RECHECK_S
             self._measured[node.node] = fastest_s, self._now_s() + valid_s
         return self.round_trip_s(node.node)
 
-    async def _fastest_echo_s(self, node: NodeId) -> float | None:
-        """None: it does not respond."""
+    async def _fastest_echo_s(self, node: NodeId) -> float:
+        """0: it does not respond."""
         times: list[float] = []
         end_s = self._now_s() + MEASURE_S
         while len(times) < ECHOES_MAX and min(times, default=math.inf) > ROUND_TRIP_MAX_S and self._now_s() < end_s:
@@ -67,6 +69,6 @@ class Surroundings:
             try:
                 await self.peers.to(node).call(ECHO, Empty(), timeout_s=MEASURE_S)
             except IdunnoError:
-                return None
+                return 0.0
             times.append(time.perf_counter() - began_s)
         return min(times)
