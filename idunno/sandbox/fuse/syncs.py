@@ -87,8 +87,8 @@ class Syncs:
             sync.is_on_disk = True
         except OSError as error:
             sync.code = code_of(error)
+        os.close(descriptor)  # after the reply, this would compete for the GIL with the caller's next request
         self._finish_part(sync)
-        os.close(descriptor)
 
     def _finish_part(self, sync: _Sync) -> None:
         with self._lock:

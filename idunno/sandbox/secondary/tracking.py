@@ -90,7 +90,9 @@ class Tracker:
         """Add the entry if it is kept, and likewise what is below it."""
         if (inode := identity(status)) is None or self._is_scratch(spot, status):
             return
-        if spot.top == self._locations.files:
+        if inode != FOLDER and self._is_journal_of_kept(spot):  # each commit may make one, so the rules are skipped
+            self._replica.add(spot.name, inode)
+        elif spot.top == self._locations.files:
             self._add_whole(spot)
         elif self._lent.may_keep(spot.path) and self._keep(spot, status, inode, was_kept=was_kept) and inode == FOLDER:
             self._change_entries(spot)
@@ -187,6 +189,14 @@ class Tracker:
             return False
         stores = self.keeping.stores_around(spot.path)
         return self.keeping.is_data(spot.path, status) or any(any(map(self._has, store.keys)) for store in stores)
+
+    def _is_journal_of_kept(self, spot: Spot) -> bool:
+        if not spot.path.endswith(JOURNALS) or not (
+            spot.top == self._locations.files or self._lent.may_keep(spot.path)
+        ):
+            return False
+        database = self._ledger.find(without_journal(spot.name))
+        return database is not None and database.inode != FOLDER
 
     def _is_scratch(self, spot: Spot, status: os.stat_result) -> bool:
         """SQLite makes these for a query too, which would then wait for the secondary."""
