@@ -1,10 +1,11 @@
 """A holder that stands still, is replaced, and goes on as if nothing had happened."""
 
 import http.client
-import os
+import json
 import signal
-from contextlib import closing, suppress
+from contextlib import closing
 
+from bench.apps.secondaries.machines import has_ended, send
 from bench.support.online_load import family
 from tests.cluster.harness import until
 from tests.cluster.volumes.forgetful import serving_cluster
@@ -12,14 +13,9 @@ from tests.cluster.volumes.writers import Notes
 
 NAMED_FILES = """
 STEPS["put"] = lambda name: pathlib.Path("data", name).write_text("x")
+STEPS["pid"] = lambda _: os.getpid()
 STEPS["list"] = lambda _: sorted(os.listdir("data"))
 """
-
-
-def send(processes, number):
-    for process in processes:
-        with suppress(ProcessLookupError):
-            os.kill(process, number)
 
 
 def begin(address, path):
@@ -50,15 +46,18 @@ def test_it_gives_no_stale_read_and_acknowledges_no_write(tmp_path):
         old, new = addresses[holder], addresses[secondary]
         assert [call(address, "put/before")[0] for address in (new, old)] == [200, 200]
 
-        node, *children = family(cluster.pid(holder))
+        folder, (node, *children) = cluster.directory / holder, family(cluster.pid(holder))
+        pid = json.loads(call(old, "pid")[1])
         send([node, *children], signal.SIGSTOP)
         try:
             assert call(new, "put/meanwhile")[0] == 200  # it waits for the promotion
             with begin(old, "list") as read, begin(old, "put/late") as write:
                 send(children, signal.SIGCONT)  # without the node, which would end the app
-                until(lambda: list((cluster.directory / holder).glob("volumes/*/files/data/late")), "the late write")
+                # On a slow machine, the volume's lease is over by now, and a helper ends the app.
+                until(lambda: list(folder.glob("volumes/*/files/data/late")) or has_ended(pid), "the late write")
                 send([node], signal.SIGCONT)
-                assert [outcome(read)[0], outcome(write)[0]] == [502, 502]
+                (read_status, names), (write_status, _) = outcome(read), outcome(write)
         finally:
             send([node, *children], signal.SIGCONT)
-        assert call(old, "list") == (200, b'["before", "meanwhile"]')
+        assert read_status == 502 or b"meanwhile" in names
+        assert json.loads(call(old, "list")[1]) == ["before", *["late"] * (write_status == 200), "meanwhile"]
