@@ -36,17 +36,14 @@ class HolderEnd:
     """`safe` and `lease_end_ns` are for the gate's page. Positions never go back, not even between
     streams."""
 
-    __slots__ = (
-        "_acknowledged",
-        "_filled_at",
-        "_granted_ns",
-        "_heard_ns",
-        "_sent_ns",
-        "in_flight",
-        "lease_end_ns",
-        "safe",
-        "state",
-    )
+    state: str
+    safe: int
+    lease_end_ns: int
+    _acknowledged: int
+    _filled_at: int
+    _granted_ns: int
+    _sent_ns: int
+    _heard_ns: int
 
     def __init__(self) -> None:
         self.in_flight: deque[tuple[int, int]] = deque()  # the position and time of each batch; the stream bounds it

@@ -36,8 +36,9 @@ SEARCH_S: Final = 1.0
 RETRY_S: Final = 0.2
 COMMIT_S: Final = 30.0
 """How long a start or a restore waits for the end of a pairing."""
-FIND_S: Final = 5.0
-"""How long a hand-over waits for a stream to begin."""
+FIND_S: Final = 10.0
+OBSTRUCTED_S: Final = 2.0
+"""How long a hand-over waits for a stream to begin: usually, and after a search in vain."""
 POLL_S: Final = 0.05
 CRASHES_MAX: Final = 3
 CRASHES_S: Final = 600.0
@@ -136,7 +137,7 @@ class Pairings(Protection):
         if target is not None and role.node not in (None, target) and self._search.is_near(target):
             role.drop("its volume moves to another node")
             await self._until(lambda role: role.is_alone)
-        last_pairing, begins_by_s = self._holding.record.pairing + 1, lease_clock_s() + FIND_S
+        last_pairing, began_s = self._holding.record.pairing + 1, lease_clock_s()
         while self._sender is not None and not self._why_stale:
             record = self._holding.record
             has_missed = target is not None and (record.target != target or role.node not in (None, target))
@@ -144,7 +145,7 @@ class Pairings(Protection):
                 break
             if role.is_paired and record.secondary is not None:
                 return True
-            if role.is_alone and lease_clock_s() > begins_by_s:
+            if role.is_alone and lease_clock_s() > began_s + (OBSTRUCTED_S if record.is_obstructed else FIND_S):
                 break
             await asyncio.sleep(POLL_S)
         return False

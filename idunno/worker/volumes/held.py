@@ -47,7 +47,7 @@ CHECK_S: Final = 5.0
 EXIT_CHECK_S: Final = 0.25
 ROLLOUT_COPY_S: Final = 300.0
 """A rollout goes on without its copy if that fails, or takes longer until the app's stop."""
-FILL_AT_STOP_S: Final = 10.0
+FILL_AT_STOP_S: Final = 20.0
 """How long a stopping node waits for a secondary that is being filled."""
 MISSING: Final = "this node's disk lacks the folder of its volume: see `idunno docs volumes`"
 

@@ -28,19 +28,12 @@ def restart(cluster, name):
     until(lambda: all(one["state"] == "active" for one in cluster.members()), f"the return of {name}")
 
 
-def test_moves_and_a_rolling_restart_fail_no_request_and_down_moves_nothing(tmp_path):
+def test_a_rolling_restart_and_a_move_fail_no_request_and_down_moves_nothing(tmp_path):
     with serving_cluster(3) as cluster:
         app = Notes(cluster, tmp_path, "notes")
-        cluster.command("config", app.name, "--volume", "data")
         app.deploy()
         app.add()
-        holder, secondary = pair_of(app)
-        (third,) = set(cluster.names()) - {holder, secondary}
-
-        with app.load("add", clients=1) as answered:
-            cluster.command("volume", "move", app.name, third, "--yes")
-        app.rows += len(answered)
-        assert (pair_of(app)[0], promotions(cluster)) == (third, 1)
+        until(app.volume, "the volume of its first write")  # so this process has no mount
 
         # The holder stops, then the next one at once, and then the last node.
         left = set(cluster.names())
@@ -52,10 +45,14 @@ def test_moves_and_a_rolling_restart_fail_no_request_and_down_moves_nothing(tmp_
                 restart(cluster, name)
             app.rows += len(answered)
             assert app.volume()["node"] != name
-        app.assert_has_rows(has_moved=True)
 
-        (holder, _), before = pair_of(app), promotions(cluster)
+        (third,), before = set(cluster.names()) - set(pair_of(app)), promotions(cluster)
+        with app.load("add", clients=1) as answered:
+            cluster.command("volume", "move", app.name, third, "--yes")
+        app.rows += len(answered)
+        assert pair_of(app)[0] == third
+
         assert not cluster.down()["killed"]
         cluster.up()
         app.assert_has_rows(has_moved=True)
-        assert (app.volume()["node"], promotions(cluster)) == (holder, before)
+        assert (app.volume()["node"], promotions(cluster)) == (third, before + 1)

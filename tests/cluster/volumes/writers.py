@@ -7,8 +7,11 @@ import itertools
 import json
 import threading
 import time
+import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
+
+import pytest
 
 from tests.cluster.harness import until
 from tests.containers.engine import write_files
@@ -70,9 +73,15 @@ class Notes:
             return json.load(response)
 
     def ask_at(self, node):
-        self._address = until(
-            lambda: next(one["http"] for one in self.cluster.members() if one["name"] == node), f"the port of {node}"
-        )
+        """Once it is ready, as a load balancer would."""
+
+        def ready_address():
+            address = next(one["http"] for one in self.cluster.members() if one["name"] == node)
+            with contextlib.suppress(OSError), urllib.request.urlopen(f"http://{address}/readyz", timeout=5):
+                return address
+            return None
+
+        self._address = until(ready_address, f"the gateway of {node}")
 
     def add(self):
         self.call("add")
@@ -111,7 +120,10 @@ class Notes:
         def send():
             while not done.is_set():
                 began_s = time.monotonic()
-                self.call(path() if callable(path) else path)
+                try:
+                    self.call(path() if callable(path) else path)
+                except urllib.error.HTTPError as error:
+                    pytest.fail(f"request {len(durations) + 1} has failed with {error.code}: {error.read()}")
                 durations.append(time.monotonic() - began_s)
                 done.wait(0.01)
 
