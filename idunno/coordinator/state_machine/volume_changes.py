@@ -168,7 +168,13 @@ def _unassign_all(machine: MachineState, model: str, *, but: NodeId | None = Non
 def next_epoch(machine: MachineState, volume: VolumeRecord, node: NodeId | None, source: int) -> VolumeRecord:
     name = machine.roster.name(node) if node else ""
     new = VolumeRecord(volume.model, volume.id, volume.epoch + 1, node, name, source=source, copies=volume.copies)
-    return replace(new, keeps=volume.keeps, home=volume.home, promoted_epochs=volume.promoted_epochs)
+    return replace(
+        new,
+        keeps=volume.keeps,
+        home=volume.home,
+        promoted_epochs=volume.promoted_epochs,
+        directories=volume.directories,
+    )
 
 
 def _change_holder(machine: MachineState, volume: VolumeRecord, node: NodeId | None, source: int) -> Done:

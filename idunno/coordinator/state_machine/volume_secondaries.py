@@ -37,6 +37,8 @@ def _add(machine: MachineState, command: v.AddSecondary, caller: Caller) -> Done
         raise Conflict(f"{node.name} cannot be the secondary of {volume.model}: that needs an open volume elsewhere")
     check_no_replacement(volume)
     volume = replace(volume, no_secondary="", is_obstructed=False, filling=None, unpaired_ms=0)
+    if 0 < len(command.directory) <= v.DIRECTORY_CHARACTERS_MAX and command.directory not in volume.directories:
+        volume = replace(volume, directories=(*volume.directories, command.directory)[-v.DIRECTORIES_KEPT :])
     return store(machine, replace(volume, secondary=node.node, secondary_name=node.name))
 
 

@@ -61,7 +61,8 @@ class Plan(NamedTuple):
     bytecode: str = ""
     """Both as in Environment."""
     sender: int | None = None
-    """As in VolumeMount, for a process without a container."""
+    earlier: tuple[str, ...] = ()
+    """Both as in VolumeMount, for a process without a container."""
     directory: str = ""
     """The node's, which the mount then covers."""
 
@@ -84,8 +85,8 @@ def launch() -> None:
 
     die_with(plan.parent)
     restrictions.own_folder = plan.write
-    if plan.sender is not None:
-        _enter_mount(plan.sender, plan)
+    if plan.sender is not None or plan.earlier:
+        _make_mounts(plan)
     if plan.container:
         from idunno.sandbox.child import container
 
@@ -125,11 +126,18 @@ def launch() -> None:
     entry.main()
 
 
-def _enter_mount(sender: int, plan: Plan) -> None:
-    from idunno.sandbox.fuse import in_sandbox  # few processes need it
+def _make_mounts(plan: Plan) -> None:
+    """Few processes need these modules."""
+    from idunno.sandbox import namespaces
+    from idunno.sandbox.fuse import in_sandbox
+    from idunno.sandbox.volumes import earlier_homes
 
     try:
-        in_sandbox.enter(sender, plan.directory, plan.write, plan.volume)
+        with namespaces.own_mounts():
+            earlier_homes.link(plan.earlier, os.path.dirname(plan.write))
+            if plan.sender is not None:
+                in_sandbox.enter(plan.sender, plan.directory, plan.write, plan.volume)
+        os.chdir(plan.write)  # it is still in the folder below these mounts
     except OSError as error:
         sys.exit(f"its volume cannot be mounted: {error}; `idunno doctor` names the fix")
 

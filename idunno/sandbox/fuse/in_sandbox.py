@@ -22,26 +22,22 @@ _handover: Handover | None = None
 
 
 def enter(sender: int, directory: str, own: str, files: str) -> None:
-    """Call it before any thread, and before `confine`, whose rules belong to inodes. `sender`: as
-    in VolumeMount. `directory`: the node's. Raises OSError."""
+    """Call it within `namespaces.own_mounts`, and before `confine`, whose rules belong to inodes.
+    `sender`: as in VolumeMount. `directory`: the node's. Raises OSError."""
     global _handover
     layer, volume = Path(SANDBOXES, *Path(own).parts[-2:]), Path(VOLUMES, *Path(files).parts[-2:])
     marks = [str(volume.with_name(mark)) for mark in _MARKS if Path(files).with_name(mark).exists()]
-    with namespaces.own_mounts():
-        bound = [*_other_folders(directory), str(layer.with_name(GIVEN))]
-        sources = [os.open(f"{directory}/{name}", os.O_PATH) for name in bound]
-        offer = Offer(
-            {str(layer): own, str(volume): files}, [*bound, *marks], str(volume), str(layer), has_xattrs=False
-        )
-        _handover = Handover(sender)
-        # With `for_others`, a node without root could not measure the process's open files.
-        _handover.on_mounted(mount(directory, for_others=False), offer)
-        for name, source in zip(bound, sources, strict=True):
-            namespaces.bind_tree(f"/proc/self/fd/{source}", f"{directory}/{name}")
-            os.close(source)
+    bound = [*_other_folders(directory), str(layer.with_name(GIVEN))]
+    sources = [os.open(f"{directory}/{name}", os.O_PATH) for name in bound]
+    offer = Offer({str(layer): own, str(volume): files}, [*bound, *marks], str(volume), str(layer), has_xattrs=False)
+    _handover = Handover(sender)
+    # With `for_others`, a node without root could not measure the process's open files.
+    _handover.on_mounted(mount(directory, for_others=False), offer)
+    for name, source in zip(bound, sources, strict=True):
+        namespaces.bind_tree(f"/proc/self/fd/{source}", f"{directory}/{name}")
+        os.close(source)
     if len({os.stat(path).st_dev for path in (directory, own, files)}) > 1:
         raise OSError(f"the path {files} does not lead through the node's directory")
-    os.chdir(own)  # it is still in the backing folder
 
 
 def on_lent() -> None:

@@ -132,7 +132,7 @@ class ContainerFiles:
             self._cards or (),
             self.caches or (),
         )
-        return plan._replace(container=container, network=True, ports=(), volume="", sender=None)
+        return plan._replace(container=container, network=True, ports=(), volume="", sender=None, earlier=())
 
     async def remove(self) -> None:
         await self.commands.close()
@@ -436,7 +436,11 @@ class Sandboxes:
             overrides |= {**gpu.variables, "XDG_RUNTIME_DIR": own}  # some builds of Mesa crash without that
         if volume is not None:
             plan = plan._replace(
-                volume=volume.files, file_bytes_max=2 * SIZE_MAX, sender=volume.sender, directory=self.directory
+                volume=volume.files,
+                file_bytes_max=2 * SIZE_MAX,
+                sender=volume.sender,
+                earlier=tuple(volume.earlier),
+                directory=self.directory,
             )
             inherited = (*inherited, *volume.descriptors)
         container, supervisor = None, None

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from idunno.ipc.parent import die_with
+from idunno.sandbox import namespaces
 from idunno.sandbox.fuse import handover, in_sandbox
 from idunno.sandbox.fuse.filesystem import Filesystem
 from idunno.sandbox.fuse.observer import Observer
@@ -75,7 +76,9 @@ def _try_sandbox() -> None:
 
 
 def _use_mount(directory: Path, own: Path, files: Path) -> None:
-    in_sandbox.enter(_begin_serving(), str(directory), str(own), str(files))
+    sender = _begin_serving()
+    with namespaces.own_mounts():
+        in_sandbox.enter(sender, str(directory), str(own), str(files))
     in_sandbox.on_lent()
     (own / "new").write_bytes(b"new")
     (own / "new").rename(files / "kept")

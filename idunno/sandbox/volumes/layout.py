@@ -66,6 +66,7 @@ class VolumeMount(NamedTuple):
     keeps: bool = False  # the process gets the kept files
     home: str = ""  # as in VolumeRecord
     sender: int | None = None  # the socket for MOUNTED (fuse/handover.py); None: plain folders
+    earlier: Sequence[str] = ()  # the directories of other holders, if this node can mount (earlier_homes.py)
 
     @property
     def descriptors(self) -> list[int]:

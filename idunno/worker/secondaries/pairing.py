@@ -14,11 +14,13 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager
 from typing import Final
 
+from msgspec.structs import replace
+
 from idunno.base.errors import DiskFailed, IdunnoError, NotReady
 from idunno.base.ids import NodeId
 from idunno.base.os_errors import reason
 from idunno.base.tasks import Tasks, is_set_within, until_beat_s
-from idunno.coordinator.state_machine.schema.volumes import DropSecondary, ReportSecondary
+from idunno.coordinator.state_machine.schema.volumes import AddSecondary, DropSecondary, ReportSecondary
 from idunno.coordinator.state_machine.state.registry import ERROR_MAX
 from idunno.models.hosted.volumes import SECONDARIES_SINCE
 from idunno.sandbox.volumes.layout import SUBORDINATE
@@ -53,7 +55,7 @@ class Pairings(Protection):
 
     def __init__(self, surroundings: Surroundings, holding: Holding, volume: Protected) -> None:
         self._holding, self._volume, self._folder = holding, volume, holding.folder
-        self._search = Search(surroundings, holding)
+        self._surroundings, self._search = surroundings, Search(surroundings, holding)
         self.role: roles.HolderRole | None = None  # None: the cluster is older than secondaries
         self._sender: Sender | None = None
         self._why_stale = ""  # rule 1
@@ -103,6 +105,7 @@ class Pairings(Protection):
 
     @asynccontextmanager
     async def starting(self, *, has_network: bool) -> AsyncIterator[Mounting]:
+        earlier = await self._earlier_directories()
         await self._until(lambda role: role.may_run)
         self._has_process = True
         self._must_search.set()
@@ -112,7 +115,14 @@ class Pairings(Protection):
                 mounting = stack.enter_context(sender.mounting(has_network=has_network)) if sender else Mounting()
             except OSError as error:
                 raise DiskFailed(f"the volume's mount cannot be prepared: {reason(error)}") from None
-            yield mounting
+            yield mounting._replace(earlier=earlier)
+
+    async def _earlier_directories(self) -> list[str]:
+        """As in VolumeMount. A container's paths are the same on every node."""
+        earlier = [one for one in self._holding.record.directories if one != self._surroundings.directory]
+        if not earlier or await self._folder.has_mark(SUBORDINATE):
+            return []
+        return [] if await self._surroundings.why_no_mount(in_container=False) else earlier
 
     async def on_loaded(self) -> None:
         if self._sender is not None:
@@ -253,6 +263,8 @@ class Pairings(Protection):
                 return
             if isinstance(step, DropSecondary):  # a holder that cannot hear the log must keep its secondary
                 await self._holding.node.cluster.read(COMMIT_S)
+            if isinstance(step, AddSecondary):
+                step = replace(step, directory=self._surroundings.directory)
             if not isinstance(step, roles.Act):
                 await self._holding.propose(step)
                 continue

@@ -33,7 +33,7 @@ class Surroundings:
     """`directory`: the node's. `leader` returns the cluster's, as far as it is known."""
 
     def __init__(self, peers: Peers, directory: str, leader: Callable[[], NodeId | None]) -> None:
-        self.peers, self._directory, self.leader = peers, directory, leader
+        self.peers, self.directory, self.leader = peers, directory, leader
         self._now_s = asyncio.get_running_loop().time
         self._probing = asyncio.Lock()
         self._probed: dict[bool, tuple[str, float]] = {}  # each result, and until when it counts
@@ -43,7 +43,7 @@ class Surroundings:
         async with self._probing:
             why, until_s = self._probed.get(in_container, ("", -math.inf))
             if self._now_s() > until_s:
-                why = await in_thread(partial(probe.why_not, self._directory, in_container=in_container))
+                why = await in_thread(partial(probe.why_not, self.directory, in_container=in_container))
                 self._probed[in_container] = why, self._now_s() + RECHECK_S if why else math.inf
             return why
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import NamedTuple
 
@@ -15,6 +15,7 @@ class Mounting(NamedTuple):
 
     sender: int | None = None  # as in VolumeMount
     open_gate: Callable[[], socket.socket] | None = None  # as in ProcessSpec
+    earlier: Sequence[str] = ()  # as in VolumeMount
 
 
 class Protected(NamedTuple):

@@ -96,9 +96,11 @@ class Writer:
             await folder.prepare_start(in_container=bool(spec.image))
             await self.protection.rest()
             has_network = spec.network is not None or bool(spec.settings.ports)
-            async with self.protection.starting(has_network=has_network) as (sender, open_gate):
+            async with self.protection.starting(has_network=has_network) as (sender, open_gate, earlier):
                 name = await self._loans.begin(self._holding.model, version, paths, keeps=keeps)
-                mount = VolumeMount(str(folder.files), paths, lock, name, keeps, self._holding.record.home, sender)
+                mount = VolumeMount(
+                    str(folder.files), paths, lock, name, keeps, self._holding.record.home, sender, earlier
+                )
                 runner = await spawn(dataclasses.replace(spec, volume=mount, open_gate=open_gate))
         self._mounting = None if sender is None else runner
         delay_s = POSTPONED_S if self._may_postpone_size() else 0.0

@@ -134,7 +134,9 @@ def test_a_sandboxs_files_outlast_its_node(tmp_path):
         status = json.loads(app.post("open('/proc/self/status').read()"))
         assert f"CapPrm:\t{0:016}" in status
         app.post("add('first'), add('second')")
+        stored = app.post("os.path.abspath('uploads/first')")
         app.lose_holder()
+        assert json.loads(app.post(f"open({stored}).read()")) == "first"
         assert json.loads(app.post("rows()")) == [["first", "second"], ["first", "second"]]
 
 

@@ -97,6 +97,30 @@ async def test_the_sandbox_refuses_the_same_as_without_it(tmp_path, node):
         assert await tried(tmp_path, lines, volume=volume) == dict.fromkeys(lines, "refused") | {LENT: "done"}
 
 
+@pytest.mark.parametrize("has_sender", [True, False])
+async def test_paths_from_earlier_nodes_lead_to_its_files_and_nothing_else(tmp_path, node, has_sender):
+    (living := tmp_path / "living/sandboxes/volume-m/own").mkdir(parents=True)
+    (living / "stale").touch()
+    (key := tmp_path / "living/sandboxes/key").touch()
+    earlier = [str(tmp_path / "living"), str(tmp_path / "gone/node"), f"/{tmp_path.name}/node"]
+    done = [
+        LENT,
+        "open('upload', 'x').write('rows')",
+        *(f"assert open('{one}/sandboxes/volume-m/own/upload').read() == 'rows'" for one in earlier),
+        f"os.replace('{earlier[-1]}/sandboxes/volume-m/own/upload', 'moved')",
+        "import decimal; open(given + '/weights'); open('/dev/null', 'w'); open('/proc/self/status')",
+    ]
+    refused = [f"open('{living}/stale')", f"open('{key}')", f"open('{earlier[1]}/new', 'x')", *node.values()]
+    with mounted(tmp_path) as (volume, sender):
+        if not has_sender:
+            sender.kill()
+        volume = volume._replace(earlier=earlier, sender=volume.sender if has_sender else None)
+        outcomes = await tried(tmp_path, done + refused, volume=volume)
+    assert outcomes == dict.fromkeys(done, "done") | dict.fromkeys(refused, "refused")
+    assert (living / "stale").exists()
+    assert not any(map(os.path.lexists, earlier[1:]))
+
+
 async def test_an_output_that_the_node_has_taken_outlasts_the_next_task(tmp_path):
     with mounted(tmp_path) as (volume, _):
         sandbox = await started(tmp_path, volume)

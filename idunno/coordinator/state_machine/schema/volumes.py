@@ -19,6 +19,8 @@ DELETIONS_KEPT: Final = 10_000
 """A holder that has missed more keeps the folder."""
 PROMOTIONS_KEPT: Final = 32
 """Likewise."""
+DIRECTORIES_KEPT: Final = 16
+DIRECTORY_CHARACTERS_MAX: Final = 512
 
 
 class VolumeCopy(Record, frozen=True):
@@ -71,6 +73,7 @@ class VolumeRecord(Record, frozen=True):
     keeps: bool = False  # the name uses it without any declared path, unless it is ephemeral
     home: str = ""  # the name of the sandbox folder that all its processes get; "": the usual one
     promoted_epochs: tuple[int, ...] = ()  # those that a promotion has ended, so their folders are obsolete
+    directories: tuple[str, ...] = ()  # those of holders with a secondary, with which stored paths may begin
     # These are about the secondary of this epoch (decision 126); from version 12 on.
     secondary: NodeId | None = None  # it has all that has left the app
     secondary_name: str = ""
@@ -228,6 +231,7 @@ class AddSecondary(InPairing, frozen=True, tag="add-secondary"):
     """The holder has filled this node, and its gate already waits for it."""
 
     node: NodeId
+    directory: str = ""  # the holder's own
 
 
 class DropSecondary(InPairing, frozen=True, tag="drop-secondary"):

@@ -22,4 +22,4 @@ async def path_change(node: NodeContext, move: PlannedMove) -> PathChange:
     targets = ({roster.resolve(move.node).node} & present if move.node else present) - {volume.holder}
     bases, _ = await node.call_all({*targets, volume.holder} & present, PATH_BASE, ByModel(move.model), timeout_s=ASK_S)
     by_name = {roster.name(one): bases.get(one) for one in targets}
-    return PathChange(path_warning(move.model, bases.get(volume.holder), by_name))
+    return PathChange(path_warning(move.model, bases.get(volume.holder), by_name, volume.directories))

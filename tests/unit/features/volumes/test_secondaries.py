@@ -48,6 +48,13 @@ def test_a_promotion_opens_the_next_epoch_with_its_worker(world):
     assert (volume(world).promoted_epochs, volume(world).promoted_pairing) == ((first, first + 1), 1)
 
 
+def test_the_directories_of_holders_outlast_promotions(world):
+    for directory, successor in (("/a", N2), ("/b", N1), ("/a", N2), ("/" * 1000, N1)):
+        by_holder(world, v.AddSecondary, volume(world).pairing, successor, directory)
+        promote(world)
+    assert volume(world).directories == ("/a", "/b")
+
+
 def test_a_stopped_app_gets_no_worker(world):
     add(world)
     world.do(c.SetStopped("m", True))
