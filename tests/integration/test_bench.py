@@ -9,6 +9,7 @@ import sys
 import pytest
 
 from bench.__main__ import FOLDER, benchmarks, main, subjects
+from bench.apps.secondaries.clients import Answer, from_replaced, given_twice, stale
 
 BENCHMARKS = [(subject, name) for subject in subjects() for name in benchmarks(subject)]
 IMPORT_ALL = """
@@ -61,3 +62,18 @@ def test_every_benchmark_imports():
     command = [sys.executable, "-c", IMPORT_ALL, *modules]
     done = subprocess.run(command, cwd=FOLDER.parent, capture_output=True, text=True, timeout=300)
     assert (done.returncode, done.stdout) == (0, "imported\n"), done.stderr
+
+
+@pytest.mark.parametrize(
+    ("later", "faults"),
+    [
+        (Answer(5, 6, "new", 3, "c"), (0, 0, 0)),
+        (Answer(2.5, 9, "old", 1, ""), (0, 0, 0)),  # it was sent before the new process had answered
+        (Answer(5, 6, "new", 2, "c"), (1, 0, 0)),
+        (Answer(5, 6, "new", 1, ""), (0, 1, 0)),
+        (Answer(5, 6, "old", 2, ""), (0, 0, 1)),
+    ],
+)
+def test_the_benchmark_of_secondaries_notices_two_writers_and_stale_answers(later, faults):
+    answers = [Answer(0, 1, "old", 1, "a"), Answer(2, 3, "new", 2, "b"), later]
+    assert (given_twice(answers), stale(answers), from_replaced(answers)) == faults

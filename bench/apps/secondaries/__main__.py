@@ -1,7 +1,7 @@
 """What a volume's secondary saves when machines fail, and what it costs.
 
     python -m bench apps secondaries PART... [--quick] [--losses 50] [--rounds 2] [--seed 1]
-                                     [--apps NAME ...] [--upgrade-from CHECKOUT]
+                                     [--nodes 4] [--apps NAME ...] [--upgrade-from CHECKOUT]
 
 losses   Four nodes have eight Flask apps: SQLite in WAL and rollback mode, with and without fsync;
          uploads with an appended and a rewritten file; and PostgreSQL and Redis in containers. Half
@@ -44,7 +44,6 @@ from bench.jobs.datasets.network import Host, add_bridge, isolate
 from bench.support.online_load import ROOT
 from tests.containers.engine import small_databases_image
 
-NODES = 4
 PARTS = {
     "losses": losses.run,
     "fencing": fencing.run,
@@ -60,6 +59,7 @@ def parse() -> argparse.Namespace:
     parser.add_argument("parts", nargs="+", choices=PARTS)
     parser.add_argument("--quick", action="store_true")
     parser.add_argument("--losses", type=int, help="of nodes")
+    parser.add_argument("--nodes", type=int, choices=range(3, 10), default=4, help="for `losses`")
     parser.add_argument("--rounds", type=int)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--apps", nargs="+", choices=KINDS, default=list(KINDS))
@@ -72,7 +72,7 @@ def parse() -> argparse.Namespace:
     return options
 
 
-def enter_private_machine() -> list[Host]:
+def enter_private_machine(nodes: int) -> list[Host]:
     """From here on, this program has a network and mounts of its own."""
     os.unshare(os.CLONE_NEWNS)
     subprocess.run(["mount", "--make-rslave", "/"], check=True)
@@ -80,7 +80,7 @@ def enter_private_machine() -> list[Host]:
     add_bridge()
     for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
         del os.environ[name]
-    return [Host(number) for number in range(1, NODES + 1)]
+    return [Host(number) for number in range(1, nodes + 1)]
 
 
 def main() -> None:
@@ -90,7 +90,7 @@ def main() -> None:
         compileall.compile_dir(checkout / "idunno", quiet=1)
     os.environ["PATH"] += f":{ROOT}/.venv-containers/bin"
     small_databases_image()  # its first build needs the package mirrors
-    hosts = enter_private_machine()
+    hosts = enter_private_machine(options.nodes)
     with own_engine():
         for part in options.parts:
             PARTS[part](hosts, options)

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from bench.apps.secondaries.clients import call
 from bench.apps.secondaries.machines import PATIENCE_S, Site
+from tests.cluster.harness import until
 from tests.containers.engine import small_databases_image, write_files
 
 DOCKERFILE = """FROM {base}
@@ -51,6 +52,9 @@ def deploy(site: Site, name: str, kind: Kind, *settings: str, options: tuple[str
     form = ["--container"] if kind.in_container else ["--web", "main:app"]
     site.command("deploy", name, str(project), *form, *options, "--timeout", str(PATIENCE_S))
     call(site, name, "add")
+    if not kind.path:  # its first process has no mount, and so no secondary
+        until(lambda: name in site.roles(), f"the volume of {name}", timeout_s=PATIENCE_S)
+        site.command("restart", name)
 
 
 def _unused(kind: Kind) -> list[str]:

@@ -17,6 +17,7 @@ from bench.jobs.datasets.network import Host
 from tests.cluster.harness import until
 
 WRITERS, PAUSE_S = 2, 0.3
+WORST_S = 15.0
 BURST_S = (0.6, 1.5)
 TIMEOUT_S = 1.5
 """A request that went to the lost node must not keep its client from seeing the first answer."""
@@ -47,6 +48,8 @@ def lose_one(site: Site, loads: dict[str, Clients], draw: random.Random) -> list
     hits = []
     for app, load in loads.items():
         outage_s = until_it_writes(load, lost_s) + lost_s - began_s
+        if outage_s > WORST_S:
+            note("\n  ".join([f"{app} took {outage_s:.1f} s, and its last failures were:", *load.failures[-3:]]))
         if victim in roles[app]:
             hits.append(Hit(app, victim == roles[app].holder, silently, outage_s))
     with ThreadPoolExecutor() as pool:

@@ -12,7 +12,7 @@ import signal
 import subprocess
 import sys
 import urllib.request
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -114,16 +114,19 @@ class Site(Cluster):
             volumes = json.loads(self.look("volume", "ls", "--json"))
         except CommandFailed:
             return {}
-        return {one["model"]: Roles(one["node"], one.get("secondary")) for one in volumes}
+        return {one["model"]: Roles(one["node"], one["secondary"]) for one in volumes}
 
-    def until_paired(self, apps: Iterable[str], *, without: str = "") -> dict[str, Roles]:
-        """Waits until each app has a holder and a secondary, and the node `without` is neither."""
+    def until_paired(self, apps: Collection[str]) -> dict[str, Roles]:
+        """Waits until each app has a holder and a secondary among the nodes that serve."""
 
         def paired() -> dict[str, Roles] | None:
-            roles, usable = self.roles(), set(self.serving) - {without}
-            return roles if all(app in roles and set(roles[app]) <= usable for app in apps) else None
+            roles = self.roles()
+            return roles if all(app in roles and set(roles[app]) <= set(self.serving) for app in apps) else None
 
-        return until(paired, f"secondaries of {', '.join(apps)}", timeout_s=PATIENCE_S)
+        try:
+            return until(paired, "a secondary", timeout_s=PATIENCE_S)
+        except AssertionError as error:
+            raise SystemExit(f"FAILED: {error}\n{self.look('volume', 'ls', '--json')}") from None
 
     def until_healthy(self) -> None:
         def is_complete() -> bool:
