@@ -46,10 +46,12 @@ class Replica:
     # -- names -------------------------------------------------------------------------------------
 
     def add(self, name: str, inode: int) -> None:
-        """Do nothing if the ledger has it already."""
+        """The ledger may have it already."""
         if (entry := self.ledger.find(name)) is None or entry.inode != inode:
             trees.check_depth(name)
             self._add(*self._free(name), inode)
+        elif inode == FOLDER:  # it may be another one, as after an exchange
+            self.send_status(entry)
 
     def move(self, entry: Entry, old: str, new: str) -> None:
         trees.check_depth(new)

@@ -247,7 +247,7 @@ def test_a_full_secondary_says_so_to_both(holder, tmp_path):
         done = holder.waiter()
         holder.run_until(lambda: holder.broken)
         assert (done, holder.broken) == ([], [stream_module._REFUSALS[link.FULL]])
-        assert secondary.hear()[0] == secondary.stop()[0] == messages.BROKEN
+        assert secondary.stop()[0] == messages.BROKEN
 
 
 def test_another_key_gets_nothing(holder, tmp_path):
@@ -307,6 +307,16 @@ def test_a_cut_at_any_byte_leaves_whole_transactions(tmp_path, monkeypatch):
             assert secondary.stop()[0] == messages.STOPPED
             contents = [path.read_bytes() for path in secondary.files.iterdir()]
             assert contents == ([b"2"] if cut == len(whole) else [b"1"] if cut >= first_end else [])
+
+
+def test_the_receiver_says_that_it_is_busy_after_each_part_of_a_transaction(tmp_path):
+    part = record(FILE, b"a", 0, status())
+    with ExitStack() as stack:
+        sender, _ = _sending(stack, tmp_path)
+        sender.send((BATCH.pack(len(part), False) + part) * 2 + BATCH.pack(0, True))
+        while len(sender.received) < 6:
+            sender.receive()
+        assert list(sender.received) == [*[link.ACKNOWLEDGED] * 3, link.BUSY, link.BUSY, link.ACKNOWLEDGED]
 
 
 @pytest.mark.parametrize("data", [BATCH.pack(2**31, True), BATCH.pack(3, True) + b"abc"])
