@@ -48,7 +48,7 @@ class Attributes:
         change = Change(*self._channel.fields(protocol.SETATTR_IN))
         with self._backing.reach(node) as descriptor:
             before = os.fstat(descriptor)
-            node.synced = None
+            self._backing.on_change(node)
             try:
                 if change.what & SET_SIZE:
                     self._contents.resize(node, change.size, change.handle)
@@ -83,13 +83,13 @@ class Attributes:
         name, _, value = bytes(self._channel.data(XATTR_IN)).partition(b"\0")
         with self._backing.reach(node) as descriptor:
             os.setxattr(path_to(descriptor), _checked(os.fsdecode(name)), value, flags)
-        node.synced = None
+        self._backing.on_change(node)
         return b""
 
     def removexattr(self, node: Node) -> bytes:
         with self._backing.reach(node) as descriptor:
             os.removexattr(path_to(descriptor), _checked(*self._channel.names()))
-        node.synced = None
+        self._backing.on_change(node)
         return b""
 
     def _fitted(self, value: bytes) -> bytes:

@@ -3,6 +3,10 @@
 The app is untrusted, and we have more rights. So each step opens one name with O_PATH and
 O_NOFOLLOW, and checks its inode. All else goes through that descriptor. A path in /proc/self/fd
 leads to the file itself, even if that is a symbolic link.
+
+An overlay keeps one name of each file, and checks that name even after its removal: all other hard
+links would fail with ESTALE. So below an overlay each name has its own node, a *twin*. Twins share
+no locks and no pages, and a change through one drops what the kernel has cached of the others.
 """
 
 from __future__ import annotations
@@ -17,6 +21,7 @@ from typing import Final
 
 from idunno.sandbox.fuse.channel import refusal
 from idunno.sandbox.fuse.nodes import Node, Nodes, key_of
+from idunno.sandbox.fuse.notices import Notices
 
 FOLDERS_MAX: Final = 128
 """How many of the last used folders stay open."""
@@ -25,17 +30,23 @@ _VIRTUAL_INODES: Final = 1 << 52
 
 
 class Backing:
-    def __init__(self, exports: Mapping[str, int], mount_points: Sequence[str]) -> None:
-        self.nodes = Nodes(self._drop)
+    def __init__(
+        self, exports: Mapping[str, int], mount_points: Sequence[str], overlaid: Sequence[str], notices: Notices
+    ) -> None:
+        self.nodes = Nodes(self._on_forgotten)
         self.timeout_s = 0
         """How long the kernel may keep what it learns. 0: others still change the folders."""
         self.virtual: dict[Node, dict[str, Node]] = {}
         """The folders that lead to exports and mount points, with what is in them."""
         self.open_files: dict[Node, int] = {}
+        self.with_stale_pages: set[Node] = set()
+        """The next open of these must drop their cached pages."""
+        self._notices = notices
         self._exports: dict[Node, int] = {}
         self._folders: OrderedDict[Node, int] = OrderedDict()
         self._nameless: dict[Node, int] = {}
         self._lay_out(exports, mount_points)
+        self._overlaid = [node for node in self._exports if node.path in overlaid]
 
     def folder(self, node: Node) -> int:
         """A descriptor, which stays valid for the current request."""
@@ -94,12 +105,37 @@ class Backing:
         with self.reach(next(iter(self._exports), node) if node in self.virtual else node) as descriptor:
             return os.fstatvfs(descriptor)
 
+    def is_overlaid(self, folder: Node) -> bool:
+        return any(map(folder.is_within, self._overlaid))
+
+    def node_for(self, folder: Node, name: str, status: os.stat_result) -> Node:
+        """That of a name, which may be new to us."""
+        if (first := self.nodes.find(status)) is None:
+            return self.nodes.add(key_of(status), stat.S_IFMT(status.st_mode))
+        return self._named(first, folder, name) or self.nodes.add_twin(first)
+
     def known(self, folder: Node, name: str) -> Node | None:
         """The node that has this name now."""
         try:
-            return self.nodes.find(os.lstat(name, dir_fd=self.folder(folder)))
+            first = self.nodes.find(os.lstat(name, dir_fd=self.folder(folder)))
         except FileNotFoundError:
             return None
+        return first and self._named(first, folder, name)
+
+    def on_change(self, node: Node) -> None:
+        """Call it for each change of a file, before the reply."""
+        node.synced = None
+        for twin in self.nodes.twins(node):
+            if twin is not node:
+                self.drop_cache(twin)
+
+    def drop_cache(self, node: Node) -> None:
+        """Those who have it open see the change a moment later, and all others at once."""
+        node.synced = None
+        self._notices.drop_status(node)
+        self.with_stale_pages.add(node)
+        if node in self.open_files:
+            self._notices.drop_pages(node, 0, 0)
 
     @contextmanager
     def removing(self, node: Node | None, folder: Node, name: str) -> Iterator[None]:
@@ -115,7 +151,7 @@ class Backing:
             os.close(descriptor)
             raise
         self.nodes.remove_name(node, folder, name)
-        node.synced = None
+        self.on_change(node)
         if node.folder is None:
             self._drop(node)
             self._nameless[node] = descriptor
@@ -152,6 +188,17 @@ class Backing:
             if node in descriptors:
                 return descriptors[node]
         return None
+
+    def _named(self, first: Node, folder: Node, name: str) -> Node | None:
+        """Which node of a file stands for this name. An overlay's whiteouts can share one."""
+        for node in self.nodes.twins(first) or (first,):
+            if node.folder is folder and node.name == name:
+                return node
+        return first if first.kind in (stat.S_IFDIR, stat.S_IFCHR) or not self.is_overlaid(folder) else None
+
+    def _on_forgotten(self, node: Node) -> None:
+        self.with_stale_pages.discard(node)
+        self._drop(node)
 
     def _above(self, node: Node) -> Node:
         if node in self.virtual:

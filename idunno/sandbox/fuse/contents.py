@@ -57,7 +57,6 @@ class Contents:
         self._files: dict[Node, _OpenFile] = {}
         self._handles: dict[int, _Handle] = {}
         self._numbers = count(1)
-        self._opened_early: set[int] = set()  # the node may have changed these since
         self._descriptors_max = resource.getrlimit(resource.RLIMIT_NOFILE)[0] - SPARE_DESCRIPTORS
         self._read_buffer = memoryview(bytearray(DATA_BYTES_MAX))
         self._readers = Pool(READING_THREADS)
@@ -96,7 +95,7 @@ class Contents:
         return b""
 
     def read(self, node: Node) -> memoryview | None:
-        _, offset, size, _ = self._channel.fields(TRANSFER_IN)
+        _, offset, size, *_ = self._channel.fields(TRANSFER_IN)
         descriptor = self._files[node].descriptor
         if (data := self._read_cached(descriptor, offset, size)) is None:
             self._readers.submit(partial(self._read_from_disk, self._channel.number, descriptor, offset, size))
@@ -104,10 +103,12 @@ class Contents:
 
     def write(self, node: Node) -> bytes:
         """The kernel finds the offset for O_APPEND, and sends an FSYNC for O_SYNC."""
-        number, offset, size, flags = self._channel.fields(TRANSFER_IN)
+        number, offset, size, flags, open_flags = self._channel.fields(TRANSFER_IN)
         data, handle = self._channel.data(TRANSFER_IN), self._handles[number]
         file = handle.file
-        node.synced = None
+        self._backing.on_change(node)
+        if open_flags & os.O_APPEND and self._backing.nodes.twins(node):
+            offset = self._end_of(node, expected=offset)
         written = 0
         try:
             if (written := os.pwrite(file.descriptor, data, offset)) < size:
@@ -130,7 +131,7 @@ class Contents:
         zeroed = range(offset, min(offset + size, before), DATA_BYTES_MAX) if mode == _PUNCH_HOLE else range(0)
         if mode not in (0, _KEEP_SIZE, _PUNCH_HOLE) or zeroed.stop - zeroed.start > HOLE_BYTES_MAX:
             raise refusal(errno.EOPNOTSUPP)
-        node.synced = None
+        self._backing.on_change(node)
         try:
             system_calls.allocate(descriptor, mode, offset, size)
         finally:  # a full disk may stop it halfway
@@ -156,7 +157,7 @@ class Contents:
         descriptor = handle.file.descriptor if handle else self._backing.open(node, os.O_WRONLY)
         try:
             is_rewrite = bool(not size and handle and not handle.has_written and os.fstat(descriptor).st_size)
-            node.synced = None
+            self._backing.on_change(node)
             os.ftruncate(descriptor, size)
         finally:
             if not handle:
@@ -199,10 +200,11 @@ class Contents:
         return number
 
     def _opened(self, node: Node, number: int) -> bytes:
+        stale = self._backing.with_stale_pages
         if not self._backing.timeout_s:
-            self._opened_early.add(node.id)
-        elif node.id in self._opened_early:
-            self._opened_early.remove(node.id)
+            stale.add(node)  # the node may still change it
+        elif node in stale:
+            stale.remove(node)
         else:
             return protocol.OPEN_OUT.pack(number, protocol.KEEP_CACHE)
         return protocol.OPEN_OUT.pack(number, 0)
@@ -245,6 +247,12 @@ class Contents:
             self._channel.reply_later(number, code=code_of(error))
         else:
             self._channel.reply_later(number, data)
+
+    def _end_of(self, node: Node, *, expected: int) -> int:
+        """The kernel does not know that a twin has moved it."""
+        if (end := os.fstat(self._files[node].descriptor).st_size) != expected:
+            self._backing.drop_cache(node)
+        return end
 
     def _write_rest(self, descriptor: int, data: memoryview, offset: int) -> int:
         """After a short write. If this fails, the caller's next write gets the error."""

@@ -48,9 +48,8 @@ class Filesystem:
     The folders that lead to them and to `mount_points` are read-only. `on_end` is called once it
     was unmounted, and has closed itself. Raises ValueError for a path inside an export.
 
-    An overlay needs `has_xattrs`. With them, the first write after each `stat` costs one more
-    request.
-    """
+    `overlaid`: the exports with an overlay's upper folder. That needs `has_xattrs`, with which the
+    first write after each `stat` costs one more request."""
 
     def __init__(
         self,
@@ -62,13 +61,14 @@ class Filesystem:
         on_end: Callable[[], None],
         *,
         has_xattrs: bool = True,
+        overlaid: Sequence[str] = (),
     ) -> None:
         open_files.raise_limit()
         self._selector = selector
         self._on_end = on_end
-        self._backing = backing = Backing(exports, mount_points)
         self._channel = channel = Channel(device)
         self._notices = notices = Notices(channel)
+        self._backing = backing = Backing(exports, mount_points, overlaid, notices)
         names = Names(channel, backing, observer)
         self._contents = contents = Contents(channel, backing, names, notices, observer)
         attributes = Attributes(channel, backing, contents, observer)

@@ -28,6 +28,7 @@ class Offer(NamedTuple):
     files: str  # where the volume's own folder is in the mount
     layer: str  # where the root of the process's layer is
     has_xattrs: bool = True  # only an overlay needs them, and they slow writes down
+    overlaid: Sequence[str] = ()  # the exports that are used only through an overlay
 
 
 def send(link: socket.socket, *message: object, descriptor: int | None = None) -> None:

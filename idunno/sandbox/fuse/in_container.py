@@ -32,11 +32,12 @@ def cover(sender: int, namespace: str, place: str, upper: Folder, files: Folder)
     # An overlay needs its work folder, which is beside the upper one, on the same mount.
     covered = {_LAYER: Folder(upper.backing.parent, os.path.dirname(upper.inside)), FILES: files}
     exports = {name: str(folder.backing) for name, folder in covered.items()}
+    offer = Offer(exports, [], FILES, f"{_LAYER}/{upper.backing.name}", overlaid=[_LAYER])
     handover = Handover(sender)
 
     def mount_all() -> None:
         os.mkdir(place)
-        handover.on_mounted(mount(place, for_others=True), Offer(exports, [], FILES, f"{_LAYER}/{upper.backing.name}"))
+        handover.on_mounted(mount(place, for_others=True), offer)
         for name, folder in covered.items():
             namespaces.bind(f"{place}/{name}", folder.inside, is_writable=True)
 

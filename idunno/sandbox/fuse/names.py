@@ -39,8 +39,8 @@ class Names:
             status = os.lstat(name, dir_fd=self._backing.folder(folder))
         except FileNotFoundError:
             return protocol.missing_entry(self._backing.timeout_s)
-        node = self._nodes.find(status) or self._nodes.add(key_of(status), stat.S_IFMT(status.st_mode))
-        if node.kind == stat.S_IFDIR and node.folder not in (None, folder) and _is_within(folder, node):
+        node = self._backing.node_for(folder, name, status)
+        if node.kind == stat.S_IFDIR and node.folder not in (None, folder) and folder.is_within(node):
             raise refusal(errno.ELOOP)
         self._nodes.add_name(node, folder, name, is_only=node.kind == stat.S_IFDIR or status.st_nlink == 1)
         if node.kind == stat.S_IFLNK and not self._backing.timeout_s:
@@ -59,7 +59,7 @@ class Names:
 
     def readdir(self, folder: Node) -> bytes:
         """The offsets are those of the disk, so they stay valid while the folder changes."""
-        _, offset, size, _ = self._channel.fields(protocol.TRANSFER_IN)
+        _, offset, size, *_ = self._channel.fields(protocol.TRANSFER_IN)
         if folder in self._backing.virtual:
             inside = {".": folder, "..": folder.folder or folder} | self._backing.virtual[folder]
             found = [(os.fsencode(name), inside[name].inode, _FOLDER_TYPE, at) for at, name in enumerate(inside, 1)]
@@ -94,10 +94,14 @@ class Names:
             os.link(path_to(descriptor), name, dst_dir_fd=self._backing.folder(folder), follow_symlinks=True)
             status = os.fstat(descriptor)
         old = node.path
-        self._nodes.add_name(node, folder, name)
-        node.synced = folder.synced = None
+        # An overlay expects the same node in this reply. Its next look-up gets a twin.
+        awaits_twin = node.kind != stat.S_IFCHR and self._backing.is_overlaid(folder)
+        if not awaits_twin:
+            self._nodes.add_name(node, folder, name)
+        self._backing.on_change(node)
+        folder.synced = None
         self._observer.on_link(old, folder.path_of(name))
-        return self._entry(node, status)
+        return self._entry(node, status, expires=awaits_twin)
 
     def unlink(self, folder: Node) -> bytes:
         return self._remove(folder, os.unlink)
@@ -132,9 +136,9 @@ class Names:
         self._observer.on_create(folder.path_of(name))
         return node, self._entry(node, status)
 
-    def _entry(self, node: Node, status: os.stat_result) -> bytes:
+    def _entry(self, node: Node, status: os.stat_result, *, expires: bool = False) -> bytes:
         node.holds += 1
-        return protocol.entry(node.id, status, self._backing.timeout_s)
+        return protocol.entry(node.id, status, 0 if expires else self._backing.timeout_s)
 
     def _remove(self, folder: Node, remove: Callable[..., None]) -> bytes:
         (name,) = self._channel.names()
@@ -154,13 +158,14 @@ class Names:
         if replaced and is_exchange:
             self._move(replaced, new_folder, new, old_folder, old)
         old_folder.synced = new_folder.synced = None
-        self._observer.on_rename(old_folder.path_of(old), new_folder.path_of(new))
+        if not (moved and replaced and moved.key == replaced.key):  # between twins, the disk does nothing
+            self._observer.on_rename(old_folder.path_of(old), new_folder.path_of(new))
         return b""
 
     def _move(self, node: Node, old_folder: Node, old: str, new_folder: Node, new: str) -> None:
         self._nodes.remove_name(node, old_folder, old)
         self._nodes.add_name(node, new_folder, new)
-        node.synced = None
+        self._backing.on_change(node)
 
 
 def _hand_over(folder: int, name: str, user: int, group: int, mode: int) -> os.stat_result:
@@ -189,9 +194,3 @@ def _listing(found: Iterable[tuple[bytes, int, int, int]], bytes_max: int) -> by
             break
         listing += record
     return bytes(listing)
-
-
-def _is_within(node: Node | None, folder: Node) -> bool:
-    while node is not None and node is not folder:
-        node = node.folder
-    return node is folder

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Sequence
 from itertools import count
 from typing import Final
 
@@ -43,6 +43,12 @@ class Node:
             node = node.folder
         return "/".join(reversed(names)) if node.id == ROOT_ID else None
 
+    def is_within(self, folder: Node) -> bool:
+        node: Node | None = self
+        while node is not None and node is not folder:
+            node = node.folder
+        return node is folder
+
     def path_of(self, name: str) -> str:
         """That of a name in this folder, which cannot be deleted while it has names."""
         return f"{path}/{name}" if (path := self.path) else name
@@ -53,12 +59,13 @@ def key_of(status: os.stat_result) -> int:
 
 
 class Nodes:
-    """All hard links of a file share one node, and so its pages and locks. An id is never used
-    twice. `on_forgotten` is called for a node that nothing refers to any more."""
+    """All hard links of a file share one node, and so its pages and locks, unless they are twins.
+    An id is never used twice. `on_forgotten` is called once nothing refers to a node."""
 
     def __init__(self, on_forgotten: Callable[[Node], None]) -> None:
         self.by_id: dict[int, Node] = {}
         self._by_key: dict[int, Node] = {}
+        self._twins: dict[int, list[Node]] = {}  # all nodes of a key that has several
         self._other_names: dict[Node, dict[Name, None]] = {}
         self._ids = count(ROOT_ID)
         self._on_forgotten = on_forgotten
@@ -68,14 +75,31 @@ class Nodes:
         return node if node and node.kind == stat.S_IFMT(status.st_mode) else None
 
     def add(self, key: int, kind: int) -> Node:
-        """A new node. An older one with this key was of a file that is gone."""
+        """A new node. Older ones with this key were of a file that is gone."""
         node = Node(next(self._ids), key, kind)
         self.by_id[node.id] = self._by_key[key] = node
+        self._twins.pop(key, None)
         return node
 
+    def add_twin(self, first: Node) -> Node:
+        """Another node for the same file."""
+        node = Node(next(self._ids), first.key, first.kind)
+        self.by_id[node.id] = node
+        self._twins.setdefault(node.key, [first]).append(node)
+        return node
+
+    def twins(self, node: Node) -> Sequence[Node]:
+        """All nodes of its file, if there are several."""
+        return self._twins.get(node.key, ())
+
     def retire(self, node: Node) -> None:
-        """Its inode number may be given to another file from now on."""
-        if self._by_key.get(node.key) is node:
+        """It is not found any more, since its inode number may be given to another file."""
+        if node in (twins := self._twins.get(node.key, [])):
+            twins.remove(node)
+            self._by_key[node.key] = twins[0]
+            if len(twins) == 1:
+                del self._twins[node.key]
+        elif self._by_key.get(node.key) is node:
             del self._by_key[node.key]
 
     def add_name(self, node: Node, folder: Node, name: str, *, is_only: bool = False) -> None:

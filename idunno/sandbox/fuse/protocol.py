@@ -52,7 +52,7 @@ MKDIR_IN: Final = Struct("=I4x")  # mode
 RENAME2_IN: Final = Struct("=QI4x")  # new folder, flags
 OPEN_IN: Final = Struct("=II")  # the caller's flags, FUSE's flags
 CREATE_IN: Final = Struct("=II8x")  # the caller's flags, mode
-TRANSFER_IN: Final = Struct("=QQII16x")  # handle, offset, size, flags
+TRANSFER_IN: Final = Struct("=QQII8xI4x")  # handle, offset, size, FUSE's flags, the caller's flags
 FSYNC_IN: Final = Struct("=8xI4x")  # flags
 XATTR_IN: Final = Struct("=II")  # size, flags
 FALLOCATE_IN: Final = Struct("=8xQQI4x")  # offset, size, mode

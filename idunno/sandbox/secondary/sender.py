@@ -214,6 +214,7 @@ class Mount:
             self._follower,
             sender.end_mount,
             has_xattrs=offer.has_xattrs,
+            overlaid=offer.overlaid,
         )
         held.callback(self._filesystem.close)
 

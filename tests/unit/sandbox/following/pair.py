@@ -57,7 +57,10 @@ class Pair:
         link, layer = self._announce(), app.root.parent
         app.lend()
         write(layer / "work", {})
-        top = self._mount(link, Offer({"layer": str(layer), "files": str(self.node.top)}, (), "files", "layer/diff"))
+        top = self._mount(
+            link,
+            Offer({"layer": str(layer), "files": str(self.node.top)}, (), "files", "layer/diff", overlaid=["layer"]),
+        )
         self._confirm(link)
         merged = write(self.node.directory / "merged", {})
         options = f"lowerdir={':'.join(app.layer.lower)},upperdir={top}/layer/diff,workdir={top}/layer/work,userxattr"

@@ -94,6 +94,11 @@ def disks(tmp_path):
         yield make
 
 
+def assert_same(outcomes, expected):
+    for step, (outcome, wanted) in enumerate(zip(outcomes, expected, strict=True)):
+        assert outcome == wanted, f"step {step}"
+
+
 def compare(plain, backing, seed, *, caches=True, helper=0, **options):
     steps = STEPS if caches else STEPS // 4
     expected = play(plain, seed, steps, **options)
@@ -101,8 +106,7 @@ def compare(plain, backing, seed, *, caches=True, helper=0, **options):
     with mounted(plain.with_name("mount"), {"": backing}, None if helper else witness, caches=caches) as mount:
         mount.call(lambda: (ctypes.CDLL(None).setfsgid(helper), ctypes.CDLL(None).setfsuid(helper)))
         outcomes = play(mount.path, seed, steps, **options)
-        for step, (outcome, wanted) in enumerate(zip(outcomes, expected, strict=True)):
-            assert outcome == wanted, f"step {step}"
+        assert_same(outcomes, expected)
         if not helper:
             assert tree(mount.path) == tree(plain)
     assert tree(backing) == tree(plain)
@@ -126,6 +130,28 @@ def test_for_several_users(disks, seed):
 @pytest.mark.parametrize("seed", SEEDS)
 def test_without_root(disks, seed):
     compare(*disks(), 200 + seed, helper=USER, users=(USER,))
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_below_an_overlay(disks, tmp_path, seed):
+    def play_over(top):
+        for folder in (top / "upper", top / "work", merged := tmp_path / f"over-{top.name}"):
+            folder.mkdir()
+        options = f"userxattr,lowerdir={lower},upperdir={top}/upper,workdir={top}/work"
+        subprocess.run(["mount", "-t", "overlay", "-o", options, "overlay", merged], check=True)
+        # Two names of a file share no locks there, and no pages while both are open.
+        outcomes = play(merged, 500 + seed, STEPS, without=("lock", "flock", "map", "read"))
+        # The inode that an overlay shows for a copied file depends on what it has cached.
+        return outcomes, {path: (rights, content) for path, (*rights, _, content) in tree(merged).items()}
+
+    plain, backing = disks()
+    (lower := tmp_path / "lower").joinpath("b").mkdir(parents=True)
+    play(lower / "b", seed, 200, without=("link",))
+    subprocess.run(["chmod", "-R", "a-s", lower], check=True)  # a copy to a mount loses these bits
+    with mounted(tmp_path / "mount", {"": backing}, overlaid=[""]) as mount:
+        (outcomes, files), (expected, expected_files) = play_over(mount.path), play_over(plain)
+    assert_same(outcomes, expected)
+    assert files == expected_files
 
 
 @pytest.mark.parametrize("seed", SEEDS)
