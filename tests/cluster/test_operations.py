@@ -54,7 +54,7 @@ def test_doctor_tests_both_directions_of_each_link(cluster):
     found = {one["check"]: one for one in ask(cluster, "doctor")["findings"]}
     assert "all 6 " in found["links"]["text"]
     assert {found[check]["level"] for check in ("nodes", "clocks", "versions", "certificates")} == {"ok"}
-    assert {"disk space", "disk speed", "file limits", "tree kernel"} <= set(found)
+    assert {"disk space", "disk speed", "file limits", "fuse", "tree kernel"} <= set(found)
 
 
 def test_a_job_and_a_request_are_part_of_their_callers_trace(cluster, monkeypatch):

@@ -12,7 +12,7 @@ from idunno.wire.calls import Method, Role
 class Finding(msgspec.Struct, AsDataclass, frozen=True):
     check: str
     """address | nodes | ports | links | packets | round trips | gateway links | clocks | http |
-    access | disk space | disk speed | file limits | versions | certificates | sandbox |
+    access | disk space | disk speed | file limits | versions | certificates | sandbox | fuse |
     tree kernel | locations | gpus | containers | zones | service"""
     level: str  # ok | warning | problem
     text: str

@@ -28,8 +28,9 @@ LEVELS: Final = ("ok", "warning", "problem")
 @command("doctor", section=Section.CLUSTER, brief="check the machines", example="idunno doctor")
 def doctor() -> None:
     """Check addresses, ports, links with their MTU and round trip, clocks, disks, file limits,
-    versions, certificates, locations, GPUs, containers, zones, the sandbox and the tree kernel, and
-    suggest a fix for each problem. Nodes on this machine are checked even if they are stopped."""
+    versions, certificates, locations, GPUs, containers, zones, the sandbox, FUSE and the tree
+    kernel, and suggest a fix for each problem. Nodes on this machine are checked even if they are
+    stopped."""
     from idunno.features.doctor.api import Finding
     from idunno.features.doctor.client import check_own_link
     from idunno.features.doctor.core.packets import transfers_hang
