@@ -79,7 +79,7 @@ class Secondaries:
             secondary = self._new(SecondaryRole(self._node.id, pairing))
             await secondary.folder.discard()
             await self._check_room(request.size)
-            marks = [mark for mark in SHARED_MARKS if mark in request.marks]
+            marks: list[str] = [mark for mark in SHARED_MARKS if mark in request.marks]
             await secondary.prepare(marks, is_subordinate=SUBORDINATE in marks)
             self._begin(secondary)
             key = secrets.token_bytes(KEY_BYTES)
