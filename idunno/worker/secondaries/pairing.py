@@ -306,7 +306,8 @@ class Pairings(Protection):
         if (obstacle := await self._obstacle()).why:
             return obstacle
         if sender is None or self._why_stale:
-            return Lack(NO_MOUNT.format(pairing.model) if self._volume.is_running() else BEING_PREPARED)
+            has_process = self._volume.is_running() or sender is None  # the first one may not be taken over yet
+            return Lack(NO_MOUNT.format(pairing.model) if has_process else BEING_PREPARED)
         await folders.note_boot(self._folder)
         found = await self._search.connect(pairing, self._volume.size(), sender.marks)
         if isinstance(found, Lack):

@@ -65,8 +65,8 @@ def post(address: str, note: str, timeout_s: float = 90) -> dict:
 
 
 class Drill:
-    """Four nodes, with a client at each, and a volume without a secondary. `image`: the base of a
-    container; "" for the sandbox."""
+    """Four nodes, with a client at each, and a volume that first has a secondary. `image`: the base
+    of a container; "" for the sandbox."""
 
     def __init__(self, folder: Path, image: str = "") -> None:
         self.folder, self.project, self.image = folder, folder / "project", image
@@ -77,7 +77,7 @@ class Drill:
         self.numbers = itertools.count()
 
     def steps(self, *, is_whole: bool) -> list:
-        steps = [self.change_versions, self.move, self.stop_holder, self.heal_partition, self.leave]
+        steps = [self.change_versions, self.leave, self.end_secondary, self.move, self.stop_holder, self.heal_partition]
         if is_whole and not self.image:  # they are slow, and the same for a container
             steps += [self.start_slowly, self.restart_each_node]
         if is_whole:  # it waits for a lease to run out
@@ -88,7 +88,7 @@ class Drill:
         for name, address in self.addresses.items():
             self.cluster.configure(name, http=address)
         with closing(Switch(self.cluster)) as self.switch, self.cluster:
-            self.cluster.command("config", "notes", "--volume", "./data/", "--no-secondary")
+            self.cluster.command("config", "notes", "--volume", "./data/")
             self.deploy("1")
             for step in self.steps(is_whole=is_whole):
                 step()
@@ -98,6 +98,7 @@ class Drill:
     # -- the steps ---------------------------------------------------------------------------------
 
     def change_versions(self) -> None:
+        self.wait_for_secondary()
         with self.writing() as failures:
             self.deploy("2")
             assert self.next_write()["label"] == 2
@@ -109,6 +110,13 @@ class Drill:
                 self.cluster.command(*words)
                 after = self.next_write()
                 assert (after["label"], after["process"] != before["process"]) == (1, True), words
+        assert not failures, failures
+
+    def end_secondary(self) -> None:
+        self.wait_for_secondary()
+        with self.writing() as failures:
+            self.cluster.command("config", "notes", "--no-secondary")
+        assert self.cluster.json("volume", "show", "notes")["secondary"] is None
         assert not failures, failures
 
     def move(self) -> None:
@@ -236,6 +244,9 @@ class Drill:
     def retire(self, name: str) -> None:
         self.cluster.kill(name, missing_ok=True)
         del self.addresses[name]
+
+    def wait_for_secondary(self) -> None:
+        until(lambda: self.cluster.json("volume", "ls")[0]["secondary"], "a secondary", timeout_s=90)
 
     def wait_for_alarm(self, holder: str) -> None:
         with idunno.connect(self.beside(holder)) as client:

@@ -7,7 +7,8 @@ from idunno.features.volumes.api import PATH_CHANGE, PlannedMove
 
 
 async def warn_of_paths(client: Base, model: str, node: str = "", *, when: str = "") -> bool:
-    """`when` precedes the warning. Returns whether it has warned. Raises NotFound, PermissionDenied."""
+    """`when` precedes the warning. Returns whether it has warned. Raises NotFound,
+    PermissionDenied."""
     change = await client._call(PATH_CHANGE, PlannedMove(model, node))
     if change.warning:
         log.warning("warning: %s%s", when, change.warning)

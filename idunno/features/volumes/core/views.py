@@ -86,7 +86,7 @@ def _why_no_secondary(machine: MachineState, volume: VolumeRecord, usage: Usage 
         sent, total = usage.filled if usage else (0, 0)
         progress = f", and has {sent:,} of {total:,} files and folders" if total else ""
         return f"{machine.roster.name(volume.filling)} is being filled{progress}"
-    return volume.no_secondary or "one is being chosen"
+    return volume.no_secondary or ("it gets one when the app next starts" if volume.takeover else "one is being chosen")
 
 
 def _keeps(machine: MachineState, model: str) -> bool:
