@@ -8,6 +8,7 @@ import socket
 import threading
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 
 from idunno.node.directory.identity import running_pid
@@ -60,12 +61,14 @@ class Switch:
 
     def _relay(self, inbound: socket.socket, target: str) -> None:
         with suppress(OSError), inbound, socket.create_connection((HOST, inbound.getsockname()[1])) as outbound:
-            ends, other = (self._sender_of(inbound), target), {inbound: outbound, outbound: inbound}
+            # The search is slow. On a busy machine, one for each connection would stall all others.
+            sender, other = cache(lambda: self._sender_of(inbound)), {inbound: outbound, outbound: inbound}
             for one in other:
                 one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while not self._is_closed:
                 for ready in select.select(other, [], [], 0.5)[0]:
-                    if self._cut_off in ends or not (data := ready.recv(65_536)):
+                    is_cut = (cut_off := self._cut_off) and (cut_off == target or cut_off == sender())
+                    if is_cut or not (data := ready.recv(65_536)):
                         return
                     other[ready].sendall(data)
 
