@@ -40,10 +40,6 @@ def show(name: str) -> None:
     """Show the volume of the model NAME, with its secondary, size and copies."""
     info = work(lambda cluster: cluster.volume(name))
     result(info, lambda: _show(info))
-    if (secondary := info.secondary) and info.state == "ready":
-        from idunno.features.volumes.client.path_changes import warn_of_paths
-
-        work(lambda cluster: warn_of_paths(cluster, name, secondary, when=f"if {secondary} takes over: "))
 
 
 @volume.command("get", example="idunno volume get notes saved")

@@ -6,10 +6,9 @@ from idunno.client.connection.base import Base, log
 from idunno.features.volumes.api import PATH_CHANGE, PlannedMove
 
 
-async def warn_of_paths(client: Base, model: str, node: str = "", *, when: str = "") -> bool:
-    """`when` precedes the warning. Returns whether it has warned. Raises NotFound,
-    PermissionDenied."""
+async def warn_of_paths(client: Base, model: str, node: str = "") -> bool:
+    """Returns whether it has warned. Raises NotFound, PermissionDenied."""
     change = await client._call(PATH_CHANGE, PlannedMove(model, node))
     if change.warning:
-        log.warning("warning: %s%s", when, change.warning)
+        log.warning("warning: %s", change.warning)
     return bool(change.warning)
