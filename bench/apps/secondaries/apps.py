@@ -45,7 +45,9 @@ KINDS = {
 def deploy(site: Site, name: str, kind: Kind, *settings: str, options: tuple[str, ...] = ()) -> None:
     """`settings` are those of `idunno config`, and `options` those of `idunno deploy`."""
     project = site.directory / "projects" / name
-    shutil.copytree(Path(__file__).with_name("served"), project, ignore=shutil.ignore_patterns(*_unused(kind)))
+    shutil.copytree(
+        Path(__file__).with_name("served"), project, ignore=shutil.ignore_patterns(*_unused(kind)), dirs_exist_ok=True
+    )
     if kind.in_container:
         write_files(project, {"Dockerfile": DOCKERFILE.format(base=small_databases_image())})
     site.command("config", name, "--env", f"STORE={kind.store}", *settings, *["--volume", kind.path] * bool(kind.path))

@@ -37,7 +37,7 @@ READS = Case("reads", "newest", 0.9)
 CASES = {
     "wal": (READS, Case("writes", "add", 0.5)),
     "rollback": (READS, Case("writes", "add", 0.5)),
-    "files": (Case("uploads of 20 kB", "do/upload"),),
+    "declared-files": (Case("uploads of 20 kB", "do/upload"),),
     "postgres": (Case("pgbench, reads", "--select-only", 0.9), Case("pgbench", "", 0.5)),
 }
 

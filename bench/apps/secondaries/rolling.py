@@ -36,6 +36,8 @@ def upgrade(site: Site) -> None:
     restart_all(site)
     site.release = ROOT
     site.command("upgrade")
+    for app in site.roles():  # only a new process can get a secondary
+        site.command("restart", app)
 
 
 def under_load(site: Site, apps: Sequence[str], title: str, action: Callable[[Site], None]) -> None:
