@@ -21,18 +21,16 @@ RECOVERY_S = 5
 class Volume(Load):
     """Each acknowledged write must stay, none may run twice, and only one process may write.
 
-    The app is down while its holder is, so a fault there excuses a failure at any node.
+    Open requests fail with the holder, and each fault may change that. So a fault at a node that
+    may hold the volume excuses a failure at any node.
     """
 
     pause_s = 0.3
 
     def set_up(self) -> None:
         self.acknowledged: set[str] = set()
-        self.holders = set(Placed.NODES)
-        """The nodes that may have the volume: both, during a move."""
         self.clients.command("config", "notes", "--volume", "data/")
         self.deploy(0)
-        self.holders = {self.clients.command("volume", "show", "notes")["node"]}
 
     def deploy(self, label: int) -> None:
         project = write_files(self.inputs.folder / "notes", {"app.py": APP % label, "requirements.txt": "flask\n"})
@@ -40,8 +38,7 @@ class Volume(Load):
         self.clients.command("deploy", "notes", project, "--web", "app:app", "--require", "big")
 
     def move(self) -> None:
-        self.holders = set(Placed.NODES)
-        self.holders = {self.clients.command("volume", "move", "notes", "--yes")["node"]}
+        self.clients.command("volume", "move", "notes", "--yes")
 
     def step(self, turn: int) -> None:
         with self.needing_holder():
@@ -67,11 +64,11 @@ class Volume(Load):
     @contextmanager
     def needing_holder(self) -> Iterator[None]:
         """Excuse a failure during a fault at the holder, but never a wrong or lost write."""
-        earlier_holders, since = self.holders, time.monotonic() - RECOVERY_S
+        since = time.monotonic() - RECOVERY_S
         try:
             yield
         except Violation as violation:
-            needed = {"models", *earlier_holders, *self.holders}
+            needed = {"models", *Placed.NODES}
             if violation.kind != "FAILED" or all(self.journal.was_healthy(name, since) for name in needed):
                 raise
             self.journal.note("volume: unavailable during a fault", **violation.details)
