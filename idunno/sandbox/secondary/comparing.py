@@ -7,9 +7,8 @@ from collections.abc import Collection
 
 from idunno.formats.volume_copies import DELETED_FILE, PLACES_FILE
 from idunno.sandbox.kept.names import joined, parents_of
-from idunno.sandbox.kept.stores import SHARED_MEMORY
 from idunno.sandbox.secondary.ledger import FOLDER, Ledger
-from idunno.sandbox.secondary.locations import Locations, listings
+from idunno.sandbox.secondary.locations import Locations, is_shared_memory, listings
 from idunno.sandbox.secondary.replica import Replica
 from idunno.sandbox.volumes.layout import DIGESTS
 
@@ -44,7 +43,7 @@ def _present(ledger: Ledger, locations: Locations) -> dict[str, int]:
         joined(folder, own_name): inode
         for folder, inodes in listings(locations.files)
         for own_name, inode in inodes.items()
-        if not (inode != FOLDER and own_name.endswith(SHARED_MEMORY) and own_name.removesuffix(SHARED_MEMORY) in inodes)
+        if inode == FOLDER or not is_shared_memory(locations.files, joined(folder, own_name))
     }
 
     def is_lent(name: str, inode: int) -> bool:

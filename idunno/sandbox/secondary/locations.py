@@ -10,12 +10,13 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from idunno.sandbox.kept.baselines import Baseline
-from idunno.sandbox.kept.contents import COMPARED_BYTES_MAX, content_digest
+from idunno.sandbox.kept.contents import COMPARED_BYTES_MAX, content_digest, is_sqlite
 from idunno.sandbox.kept.layers import Layer, shows_original
 from idunno.sandbox.kept.loans import Loan
 from idunno.sandbox.kept.moving import NOT_THERE, opened, opened_path, status_of
 from idunno.sandbox.kept.names import is_within, joined
 from idunno.sandbox.kept.originals import Originals
+from idunno.sandbox.kept.stores import SHARED_MEMORY
 from idunno.sandbox.secondary.ledger import FOLDER, OF_IMAGE
 from idunno.sandbox.volumes import trees
 from idunno.sandbox.volumes.layout import FILES
@@ -116,6 +117,15 @@ def identity(status: os.stat_result | None) -> int | None:
     if stat.S_ISDIR(status.st_mode):
         return FOLDER
     return status.st_ino if stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode) else None
+
+
+def is_shared_memory(top: int, path: str) -> bool:
+    """Whether it is that of a SQLite database, and not an upload with such a name."""
+    if not path.endswith(SHARED_MEMORY):
+        return False
+    parent, _, database = path.removesuffix(SHARED_MEMORY).rpartition("/")
+    with opened(top, parent) as folder:
+        return is_sqlite(folder, database)
 
 
 def inodes_in(top: int, folder: str) -> dict[str, int]:

@@ -18,10 +18,10 @@ from idunno.sandbox.kept import deleted
 from idunno.sandbox.kept.layers import is_whiteout
 from idunno.sandbox.kept.moving import handle, status_of
 from idunno.sandbox.kept.names import below, joined
-from idunno.sandbox.kept.stores import JOURNALS, SHARED_MEMORY, without_journal
+from idunno.sandbox.kept.stores import JOURNALS, without_journal
 from idunno.sandbox.secondary.keeping import Keeping
 from idunno.sandbox.secondary.ledger import FOLDER, OF_IMAGE, Entry
-from idunno.sandbox.secondary.locations import LentLayer, Locations, identity, inodes_in
+from idunno.sandbox.secondary.locations import LentLayer, Locations, identity, inodes_in, is_shared_memory
 from idunno.sandbox.secondary.replica import Replica
 from idunno.sandbox.volumes.layout import DIGESTS
 
@@ -35,6 +35,15 @@ class Spot(NamedTuple):
 
     def status(self) -> os.stat_result | None:
         return status_of(self.top, self.path)
+
+
+def _is_scratch(spot: Spot, status: os.stat_result) -> bool:
+    """SQLite makes these for a query too, which would then wait for the secondary."""
+    if not stat.S_ISREG(status.st_mode):
+        return False
+    if status.st_size or (database := without_journal(spot.path)) == spot.path:
+        return is_shared_memory(spot.top, spot.path)
+    return status_of(spot.top, database) is not None
 
 
 class Tracker:
@@ -88,7 +97,7 @@ class Tracker:
 
     def on_change(self, spot: Spot, status: os.stat_result, *, was_kept: bool = False) -> None:
         """Add the entry if it is kept, and likewise what is below it."""
-        if (inode := identity(status)) is None or self._is_scratch(spot, status):
+        if (inode := identity(status)) is None or _is_scratch(spot, status):
             return
         if inode != FOLDER and self._is_journal_of_kept(spot):  # each commit may make one, so the rules are skipped
             self._replica.add(spot.name, inode)
@@ -147,7 +156,7 @@ class Tracker:
         """With all below it, and in a container with what only its image has."""
         is_in_layer, status = spot.top == self._lent.root, spot.status()
         if status is not None:
-            inode = None if self._is_scratch(spot, status) else identity(status)
+            inode = None if _is_scratch(spot, status) else identity(status)
         elif is_in_layer and (original := self._lent.shown_original(spot.path)):
             inode = FOLDER if stat.S_ISDIR(os.lstat(original).st_mode) else OF_IMAGE
         else:
@@ -197,14 +206,6 @@ class Tracker:
             return False
         database = self._ledger.find(without_journal(spot.name))
         return database is not None and database.inode != FOLDER
-
-    def _is_scratch(self, spot: Spot, status: os.stat_result) -> bool:
-        """SQLite makes these for a query too, which would then wait for the secondary."""
-        if spot.path.endswith(SHARED_MEMORY):
-            database = spot.path.removesuffix(SHARED_MEMORY)
-        else:
-            database = spot.path if status.st_size else without_journal(spot.path)
-        return stat.S_ISREG(status.st_mode) and database != spot.path and status_of(spot.top, database) is not None
 
     # -- removals ----------------------------------------------------------------------------------
 

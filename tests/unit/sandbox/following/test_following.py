@@ -135,7 +135,8 @@ def test_what_only_the_load_writes_or_a_request_reads_is_not_sent(pair, in_conta
     pair.loaded(app)
     (working / "notes.db").open("r+").close()
     write(working, {"notes.db-wal": "", "notes.db-shm": "locks", "app.log": "a line", "upload": "new"})
-    assert files(pair.stored()[0]).keys() == {"upload"}
+    write(pair.declared, {"photo": "new", "photo-shm": "no database's"})
+    assert files(pair.stored()[0]).keys() == {"upload", "photo", "photo-shm"}
 
 
 @pytest.mark.parametrize("in_container", [False, True])
