@@ -9,10 +9,10 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from idunno.sandbox.fuse import protocol, system_calls
-from tests.unit.sandbox.following.pair import Pair
 from tests.unit.sandbox.fuse.mounts import private_mounts
 from tests.unit.sandbox.kept.node import Node
 from tests.unit.sandbox.secondary.ends import tree
+from tests.unit.sandbox.secondary.pair import Pair
 
 PUNCH_HOLE = 3
 

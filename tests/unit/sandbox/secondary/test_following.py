@@ -9,9 +9,9 @@ from contextlib import ExitStack, closing, suppress
 import pytest
 
 from idunno.sandbox.kept import unchanged, view
-from tests.unit.sandbox.following.pair import Pair
 from tests.unit.sandbox.fuse.mounts import private_mounts
 from tests.unit.sandbox.kept.node import Node, files, read, write
+from tests.unit.sandbox.secondary.pair import Pair
 
 SHIPPED = {
     "app.py": "code",
