@@ -57,6 +57,19 @@ def peak_mb(site: Site, helper: str) -> str:
     return f"{max(int(status.split('VmHWM:')[1].split()[0]) for status in statuses) * 1024 / 1e6:.0f}"
 
 
+def lose_holder(site: Site) -> float:
+    """Returns the seconds until the first write. Deleting the lost files takes a while, so the
+    client runs meanwhile."""
+    holder = site.roles()[APP].holder
+    with Clients(site, APP, pause_s=PAUSE_S, timeout_s=TIMEOUT_S).running(1) as load:
+        site.lose(holder, silently=False)
+        lost_s = time.monotonic()
+        site.wipe(holder)
+        outage_s = until_it_writes(load, lost_s)
+    site.boot(holder)
+    return outage_s
+
+
 def fill(site: Site, files: int, size: int) -> None:
     deploy(site, APP, KINDS[APP])
     folders = [f"part{number}" for number in range(REQUESTS)]
@@ -65,12 +78,9 @@ def fill(site: Site, files: int, size: int) -> None:
     digests = [call(site, APP, f"do/digest?folder={folder}") for folder in folders]
     load, took_s = replace_secondary(site, partial(lost, site))
     memory = "; ".join(peak_mb(site, helper) for helper in ("sender", "receiver"))
-    with lost(site, site.roles()[APP].holder):  # only a promotion shows what the new secondary has
-        prober = Clients(site, APP, pause_s=PAUSE_S, timeout_s=TIMEOUT_S)
-        with prober.running(1):
-            outage_s = until_it_writes(prober, time.monotonic())
-        is_equal = digests == [call(site, APP, f"do/digest?folder={folder}") for folder in folders]
-        insist(load.faults() + ["the promoted files differ"] * (not is_equal))
+    outage_s = lose_holder(site)  # only a promotion shows what the new secondary has
+    is_equal = digests == [call(site, APP, f"do/digest?folder={folder}") for folder in folders]
+    insist(load.faults() + ["the promoted files differ"] * (not is_equal))
     requests = f"{len(load.failures)} of {len(load.failures) + len(load.answers):,}"
     times = f"{load.longest_wait_s():.2f}", f"{took_s:.0f}", memory, f"{outage_s:.1f}"
     row(f"{files:,} files of {size:,} bytes", requests, *times)
