@@ -355,7 +355,7 @@ def test_it_is_the_upper_folder_of_an_overlay(mount_it, real, tmp_path):
         ln changed link; exec 3>> changed 4>> link; echo 1 >&3; echo 2 >&4; echo 3 >&3; cat link > /dev/null
         rm changed; echo 4 >&3; stat -c %h link; cat link; mv renamed link"""
     mount_it(overlaid=[""])
-    shown = subprocess.check_output(["unshare", "--mount", "sh", "-ec", script], text=True)
+    shown = subprocess.check_output(["unshare", "--map-root-user", "--mount", "sh", "-ec", script], text=True)
     assert shown.split() == ["./changed", "./renamed", "lower", "upper", "1", "lower", "upper", *"1234"]
     assert (real / "upper/moved").is_char_device()
     assert os.getxattr(real / "upper/folder", "user.overlay.opaque") == b"y"
