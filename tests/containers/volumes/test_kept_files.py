@@ -6,21 +6,9 @@ import requests
 from idunno.sandbox.containers.image_files import ImageFiles
 from idunno.sandbox.kept.layers import OPAQUE_FILE
 from tests.containers.engine import write_files
+from tests.containers.volumes.shell_app import ADD, DOCKERFILE, SHELL
 
 pytestmark = pytest.mark.core
-
-SHELL = "#!/bin/sh\nprintf 'Content-Type: text/plain\\n\\n'\ncd /app && sh -ec \"$(cat)\" 2>&1\n"
-DOCKERFILE = """FROM busybox
-COPY shell /www/cgi-bin/
-RUN mkdir -p /app/shipped /var/lib/app && (cd /app/shipped; touch {files}) && chown -R {user} /app /var/lib/app \\
-    && mkdir -m 1777 -p /var/lib/db /home
-VOLUME /var/lib/db
-WORKDIR /app
-ENV HOME=/home/{user}
-USER {user}
-CMD test -e /var/lib/db/version || echo {user} > /var/lib/db/version; exec httpd -f -p 8080 -h /www
-"""
-ADD = "mkdir -p ~; for f in rows ~/rows /var/lib/app/rows /var/lib/db/rows; do echo >> $f; wc -l < $f; done"
 
 
 def test_files_outlast_another_user_and_a_declared_file_among_them(cluster, gateway, engine, tmp_path):

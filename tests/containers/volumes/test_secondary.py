@@ -7,7 +7,7 @@ import requests
 
 from tests.cluster.harness import until
 from tests.cluster.volumes.forgetful import serving_cluster
-from tests.containers.volumes.test_kept_files import ADD, DOCKERFILE, SHELL
+from tests.containers.volumes.shell_app import ADD, DOCKERFILE, SHELL
 
 pytestmark = pytest.mark.cluster
 
