@@ -56,7 +56,7 @@ class SimChannel:
     `request_s`: the longest time for a batch or a step. `generated` gets each generator.
     """
 
-    signature = None
+    signature = open_gate = None
     links = ()
     activity = SimpleNamespace(has_mismatch=False, has_unopened_gpus=False, last_begun=0)
     replay = SimpleNamespace(records=list)
