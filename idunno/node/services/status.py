@@ -39,7 +39,7 @@ from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.schedules.service.service import ScheduleService
 from idunno.features.streams.api import StreamInfo
 from idunno.features.streams.service.handlers import StreamService
-from idunno.features.volumes.core.problems import volume_problems
+from idunno.features.volumes.core.problems import awaited_secondaries, volume_problems
 from idunno.membership.detector import Membership
 from idunno.node.members.known_members import MemberDirectory
 from idunno.node.services.attention import (
@@ -308,7 +308,7 @@ class StatusService:
             http_warnings=self._http_warnings(),
             reported=[*reported, *lacking_workers(machine.registry.models(), reported), *lacking_gpus(machine)],
             on_full_disks=models_by_node(machine, leader_view.disk_problems if leader_view else ()),
-            awaited=list(self._health.awaited()),
+            awaited=[*self._health.awaited(), *awaited_secondaries(machine, self._node.now_ms())],
             uncalled=self._health.uncalled(),
             broken=list(broken_applications(machine)),
             schedules=schedules,

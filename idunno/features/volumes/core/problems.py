@@ -37,6 +37,15 @@ def volume_problems(machine: MachineState, now_ms: int) -> Iterator[Attention]:
             yield _problem(volume, "volume-full", "now", f"The volume of {model} is full", why)
 
 
+def awaited_secondaries(machine: MachineState, now_ms: int) -> Iterator[str]:
+    """Why the cluster has not settled. An operator who restarts one node after another must wait,
+    or the next holder has nobody to take over."""
+    for volume in machine.volumes.records():
+        has_just_lost_one = volume.unpaired_ms and now_ms - volume.unpaired_ms < UNPAIRED_MS
+        if (volume.filling or has_just_lost_one) and not why_secondary_is_ruled_out(machine, volume.model):
+            yield f"the volume of {volume.model} is getting a secondary"
+
+
 def _lacks_secondary(machine: MachineState, volume: VolumeRecord, now_ms: int) -> bool:
     is_overdue = volume.is_obstructed and now_ms - volume.unpaired_ms >= UNPAIRED_MS
     return is_overdue and not why_secondary_is_ruled_out(machine, volume.model)

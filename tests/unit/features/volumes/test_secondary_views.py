@@ -4,7 +4,7 @@ import pytest
 
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import volumes as v
-from idunno.features.volumes.core.problems import UNPAIRED_MS, volume_problems
+from idunno.features.volumes.core.problems import UNPAIRED_MS, awaited_secondaries, volume_problems
 from idunno.features.volumes.core.views import volume_info
 from idunno.features.volumes.core.words import cost_of_loss
 from tests.support.state_machine import N1, N2, N3
@@ -41,6 +41,19 @@ def test_only_a_secondary_makes_a_loss_free(world):
     assert (info(world).secondary, "n2" in info(world).why_no_secondary) == (None, True)
     by_holder(world, v.AddSecondary, 0, N2)
     assert (info(world).secondary, info(world).why_no_secondary, cost_of_loss(info(world))) == ("n2", "", "nothing")
+
+
+def test_the_cluster_settles_only_once_a_lost_secondary_is_replaced_or_overdue(paired):
+    def is_awaited(later_ms=0):
+        return any(awaited_secondaries(paired.machine, paired.now_ms + later_ms))
+
+    assert not is_awaited()
+    by_holder(paired, v.DropSecondary, 0, "")
+    assert (is_awaited(), is_awaited(UNPAIRED_MS)) == (True, False)
+    by_holder(paired, v.ReportSecondary, 1, "", filling=N3)
+    assert is_awaited(UNPAIRED_MS)
+    by_holder(paired, v.AddSecondary, 1, N3)
+    assert not is_awaited()
 
 
 def test_a_failover_needs_no_command(paired):
