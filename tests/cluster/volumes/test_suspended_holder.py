@@ -50,7 +50,8 @@ def test_it_gives_no_stale_read_and_acknowledges_no_write(tmp_path):
         pid = json.loads(call(old, "pid")[1])
         send([node, *children], signal.SIGSTOP)
         try:
-            assert call(new, "put/meanwhile")[0] == 200  # it waits for the promotion
+            # The first may go to the old holder, on a link that has just been used.
+            assert any(call(new, "put/meanwhile")[0] == 200 for _ in range(2))
             with begin(old, "list") as read, begin(old, "put/late") as write:
                 send(children, signal.SIGCONT)  # without the node, which would end the app
                 # On a slow machine, the volume's lease is over by now, and a helper ends the app.
