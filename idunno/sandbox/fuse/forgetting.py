@@ -12,8 +12,8 @@ from idunno.sandbox.fuse.channel import Channel
 from idunno.sandbox.fuse.nodes import Node
 from idunno.sandbox.fuse.notices import Notices
 
-NODES_MAX: Final = 80_000
-"""Python's dictionaries double their size at 87,381 entries."""
+NODES_MAX: Final = 40_000
+"""Python's dictionaries double their size at 43,690 entries."""
 SHARE_TO_FORGET: Final = 16
 
 
