@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Final, Generic, TypeVar
 from idunno.base.memory_files import fix_size, memory_file
 
 if TYPE_CHECKING:
-    from asyncio import AbstractEventLoop
+    from asyncio import AbstractEventLoop, TimerHandle
 
 T = TypeVar("T")
 
@@ -106,6 +106,7 @@ class GateQueue(Generic[T]):
         self._numbers = _NO_PAGE
         self._waiting: deque[tuple[int, T]] = deque()  # with their marks
         self._asked: int | None = None  # the mark that the sender knows of
+        self._timer: TimerHandle | None = None  # while it gathers
         link.setblocking(False)
         loop.add_reader(link.fileno(), self._on_readable)
 
@@ -119,12 +120,16 @@ class GateQueue(Generic[T]):
         """Whether output that has just arrived may leave at once. Makes no system call."""
         return not self._waiting and _may_leave(self._numbers, self._numbers[_LOGGED])
 
-    def put(self, output: T) -> None:
+    def put(self, output: T, *, gather_s: float = 0.0) -> None:
+        """`gather_s`: how long it may wait for further output, to share a round trip with that."""
         if self._link.fileno() < 0:
             self._on_lost([output])
             return
         self._waiting.append((self._numbers[_LOGGED], output))
-        self._ask()
+        if not gather_s:
+            self._ask()
+        elif self._timer is None:
+            self._timer = self._loop.call_later(gather_s, self._ask)
 
     def close(self) -> None:
         """What still waits is lost."""
@@ -137,6 +142,11 @@ class GateQueue(Generic[T]):
         self._on_lost(lost)
 
     def _ask(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if not self._waiting:
+            return
         mark = self._waiting[-1][0]
         if self._numbers is not _NO_PAGE and (self._asked is None or mark > self._asked):
             # A full socket holds earlier marks, which get a response. An end makes it readable too.
@@ -152,7 +162,7 @@ class GateQueue(Generic[T]):
             self._release(self._waiting.popleft()[1])
         if not has_sender:
             self.close()
-        elif self._waiting:
+        elif self._timer is None:
             self._ask()
 
     def _read_all(self) -> bool:

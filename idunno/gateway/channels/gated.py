@@ -24,6 +24,10 @@ HELD_BYTES_MAX: Final = 32 * 1024 * 1024
 """Above this, the channel is not read until some output has left."""
 OVERHEAD_BYTES: Final = 1024
 """What an output takes beside its data."""
+GATHER_S: Final = 0.005
+BUSY_STEPS: Final = 6
+"""An app with so many other requests stays busy while a response waits for theirs. One round trip
+to the secondary then serves them all."""
 
 
 class _Output(NamedTuple):
@@ -82,7 +86,8 @@ class GatedChannel(LocalChannel):
 
     def _hold(self, deliver: Callable[[], None], requests: Sequence[InferenceRequest], size: int) -> None:
         self._held_bytes += size + OVERHEAD_BYTES
-        self._gate.put(_Output(deliver, requests, size + OVERHEAD_BYTES))
+        gather_s = GATHER_S if len(self.web.in_flight) >= BUSY_STEPS else 0.0
+        self._gate.put(_Output(deliver, requests, size + OVERHEAD_BYTES), gather_s=gather_s)
         if self._held_bytes > HELD_BYTES_MAX:
             self._pause()
 

@@ -13,6 +13,7 @@ from idunno.gateway.control.messages import AppLink, ChannelFree
 from idunno.gateway.gated_connection import ConnectionGate, GatedConnection
 from idunno.gateway.inference.core.web_calls import AppLost
 from idunno.gateway.reader_process import read_here
+from idunno.ipc.gate import GateQueue
 from idunno.ipc.packets import pair
 from tests.integration.gateway.fake_sender import FakeSender
 from tests.integration.gateway.web_site import WAIT, send_row, served
@@ -67,6 +68,22 @@ async def test_the_next_batch_runs_while_one_waits(tmp_path):
         sender.acknowledge()
         await second.ended()
         assert (first.answer.values, second.answer.values) == ((b'"1"',), (b'"2"',))
+
+
+@pytest.mark.parametrize("last_gathers", [False, True])
+async def test_output_that_gathers_is_asked_for_by_the_next_or_after_its_time(last_gathers):
+    with FakeSender() as sender:
+        released = []
+        queue = GateQueue(asyncio.get_running_loop(), sender.open_gate(), released.append, released.extend)
+        await until(queue.is_clear)
+        for output in ("first", "last"):
+            sender.write()
+            queue.put(output, gather_s=0.001 if last_gathers else WAIT * (output == "first"))
+        await until(lambda: list(sender.wanted.values()) == [2])
+        assert released == []
+        sender.acknowledge()
+        await until(lambda: released == ["first", "last"])
+        queue.close()
 
 
 async def test_a_read_needs_the_lease_and_fails_at_its_deadline(tmp_path):
