@@ -78,7 +78,7 @@ async def test_output_that_gathers_is_asked_for_by_the_next_or_after_its_time(la
         await until(queue.is_clear)
         for output in ("first", "last"):
             sender.write()
-            queue.put(output, gather_s=0.001 if last_gathers else WAIT * (output == "first"))
+            queue.put(output, gather_s=0.001 if last_gathers else 60 * (output == "first"))
         await until(lambda: list(sender.wanted.values()) == [2])
         assert released == []
         sender.acknowledge()
