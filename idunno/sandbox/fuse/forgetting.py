@@ -23,24 +23,28 @@ class Forgetting:
         self._backing = backing
         self._nodes = backing.nodes
         self._next_at = NODES_MAX
+        self._awaited: set[int] = set()  # the ids of the last request that the kernel has not forgotten yet
         self._notices = notices
 
     def forget(self, node: Node) -> None:
+        self._awaited.discard(node.id)
         self._nodes.forget(node, *self._channel.fields(protocol.NUMBER))
 
     def batch_forget(self, _: Node) -> None:
         for node_id, lookups in protocol.FORGET_ONE.iter_unpack(self._channel.data(protocol.COUNT)):
+            self._awaited.discard(node_id)
             self._nodes.forget(self._nodes.by_id[node_id], lookups)
 
     def check(self) -> None:
         """Ask the kernel to forget the oldest nodes, if there are too many. It keeps those in use,
-        as by an overlay, so we ask again only after further growth."""
+        as by an overlay, so we ask again only if it has forgotten half of them, or after further growth."""
         count, step = len(self._nodes.by_id), NODES_MAX // SHARE_TO_FORGET
-        if count < self._next_at:
-            self._next_at = max(NODES_MAX, min(self._next_at, count + step))
+        self._next_at = min(self._next_at, count + step)
+        if count < NODES_MAX or (len(self._awaited) > step and count < self._next_at):
             return
         self._next_at = count + step
         oldest = list(islice(self._nodes.by_id.values(), 2 * step))
+        self._awaited = {node.id for node in oldest}
         for node in oldest:  # the next time, others have their turn
             self._nodes.by_id[node.id] = self._nodes.by_id.pop(node.id)
         if self._notices.can_prune:

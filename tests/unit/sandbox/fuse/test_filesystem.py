@@ -329,7 +329,7 @@ def test_the_kernel_is_asked_to_forget(mount_it, real, monkeypatch, pruning_mino
     mount = mount_it()
     for number in range(800):
         (mount.path / str(number)).stat()
-    wait_until(lambda: len(mount.filesystem._backing.nodes.by_id) < 300)
+    wait_until(lambda: len(mount.filesystem._backing.nodes.by_id) < forgetting.NODES_MAX)
 
 
 def test_callers_at_once_append_whole_lines(mount_it, real):
