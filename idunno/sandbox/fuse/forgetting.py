@@ -37,10 +37,13 @@ class Forgetting:
 
     def check(self) -> None:
         """Ask the kernel to forget the oldest nodes, if there are too many. It keeps those in use,
-        as by an overlay, so we ask again only if it has forgotten half of them, or after further growth."""
+        as by an overlay, so we ask again only once half of the last request is forgotten, or after
+        further growth."""
         count, step = len(self._nodes.by_id), NODES_MAX // SHARE_TO_FORGET
         self._next_at = min(self._next_at, count + step)
         if count < NODES_MAX or (len(self._awaited) > step and count < self._next_at):
+            return
+        if not self._notices.has_room(2 * step):  # the kernel's answers to the others call us again
             return
         self._next_at = count + step
         oldest = list(islice(self._nodes.by_id.values(), 2 * step))

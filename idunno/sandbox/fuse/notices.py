@@ -40,6 +40,9 @@ class Notices:
         ids = b"".join(protocol.NUMBER.pack(node.id) for node in nodes)
         self._post(protocol.PRUNE, protocol.PRUNE_OUT.pack(len(nodes)) + ids)
 
+    def has_room(self, count: int) -> bool:
+        return len(self._pending) + count <= PENDING_MAX
+
     def close(self) -> None:
         with self._lock:
             self._pending.clear()

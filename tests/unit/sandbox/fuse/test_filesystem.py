@@ -5,6 +5,7 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
@@ -13,8 +14,8 @@ from queue import SimpleQueue
 
 import pytest
 
-from idunno.sandbox.fuse import backing, contents, forgetting, protocol
-from idunno.sandbox.fuse.channel import Channel
+from idunno.sandbox.fuse import backing, contents, forgetting, notices, protocol
+from idunno.sandbox.fuse.channel import Channel, send
 from idunno.sandbox.fuse.observer import Observer
 from tests.unit.sandbox.fuse.mounts import DEADLINE_S, mounted, private_mounts
 
@@ -324,11 +325,15 @@ def test_the_app_cannot_use_up_the_descriptors(mount_it, monkeypatch):
 def test_the_kernel_is_asked_to_forget(mount_it, real, monkeypatch, pruning_minor):
     monkeypatch.setattr(protocol, "PRUNING_MINOR", pruning_minor)
     monkeypatch.setattr(forgetting, "NODES_MAX", 160)
+    monkeypatch.setattr(notices, "PENDING_MAX", 80)
+    looked_up = threading.Event()  # no notice leaves before, as when their thread lags
+    monkeypatch.setattr(notices, "send", lambda *notice: looked_up.wait(DEADLINE_S) and send(*notice))
     for number in range(800):
         (real / str(number)).touch()
     mount = mount_it()
     for number in range(800):
         (mount.path / str(number)).stat()
+    looked_up.set()
     wait_until(lambda: len(mount.filesystem._backing.nodes.by_id) < forgetting.NODES_MAX)
 
 
