@@ -42,13 +42,13 @@ def app(cluster, tmp_path):
     yield app
     cluster.command("undeploy", app.name, "--delete-volume", "--yes")
     until(lambda: not list(cluster.directory.glob("n*/discarded/*")), "the removal of its sets")
-    # A node knows at once that its problem has ended, but the others list it until its next report.
-    nodes = [str(cluster.directory / name) for name in cluster.names()]
-    until(lambda: not any(problems(cluster, node) for node in nodes), "the next reports of the nodes")
+    until(lambda: not problems(cluster), "the next reports of the nodes")
 
 
-def problems(cluster, where=None):
-    return cluster.json("status", where=where)["attention"]
+def problems(cluster):
+    """Those that any node lists. Each knows its own at once, and the others' only seconds later."""
+    lists = (cluster.json("status", where=str(cluster.directory / name))["attention"] for name in cluster.names())
+    return list({(one["kind"], one["node"], one["model"]): one for found in lists for one in found}.values())
 
 
 def test_every_end_of_its_process_keeps_the_rows(tmp_path):
